@@ -173,6 +173,26 @@ def test_a_run_that_assigns_what_it_uses_is_not_cached_and_says_so():
         assert tool(pure=True)(count).answer() == evalmesh.Answer(1, "computed", None)
 
 
+def test_a_helper_whose_cache_is_outdated_keeps_the_tool_from_being_cached():
+    model = "small"
+    client = functools.cache(lambda: model)
+    ask = tool(pure=True, name="behind a cache")(lambda: client())
+    assert (ask(), ask.answer().origin) == ("small", "memory")
+    model = "large"
+    with pytest.warns(evalmesh.CacheWarning, match="cache_clear"):
+        assert ask.answer() == evalmesh.Answer("small", "computed", None)
+    client.cache_clear()
+    assert (ask(), ask.answer().origin) == ("large", "memory")
+
+
+def test_a_decorator_may_fill_in_an_omitted_argument():
+    def plain(heat=0.0):
+        return heat
+
+    ask = tool(pure=True)(functools.wraps(plain)(lambda heat=0.7: plain(heat)))
+    assert [ask(), ask(0.0)] == [0.7, 0.0]
+
+
 def test_a_mutable_key_counts_as_it_is_at_the_call():
     prices = {}
     inner = tool(pure=True, version=1, key=prices, name="listed")(lambda: prices["a"])

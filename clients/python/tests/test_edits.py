@@ -30,6 +30,7 @@ def table(name):
 """
 USE = "\n@tool(pure=True)\ndef f(): return A"
 KEYED = "\n@tool(pure=True, key=None)\ndef f(): return A"
+VERSIONED = "import evalmesh\n@evalmesh.tool(pure=True, version=1)\ndef A(): pass\n"
 SCALED = """
 def scaled(factor):
     return lambda inner: functools.wraps(inner)(lambda: factor * inner())
@@ -99,6 +100,12 @@ FOLLOWED = {
     "dispatch": "A = functools.singledispatch(lambda it: 0)\n"
     "A.register(«int|float», lambda it: 1)" + USE,
     "setting of a library": "library.url = «'a'|'b'»\nf = tool(pure=True)(lambda: library.url)",
+    "variable in a query": "V = «1|2»\ndef A(frame): return frame.query('x > @V')" + USE,
+    "query in a constant": "V, Q = «1|2», 'x > @V'\ndef A(frame): return frame.eval(Q)" + USE,
+    "name of pydantic's": "V = «1|2»\nclass A: model_config = V" + USE,
+    "module of a tool with a version": "from «pkg|pkg.text» import A" + USE + "\n"
+    "# pkg/__init__.py\n" + VERSIONED + "# pkg/text.py\n" + VERSIONED,
+    "default of an attribute": "V = «None|1»\nclass A:\n b = V\n def c(self): self.b = 2" + USE,
     "name like a secret": "A = 'hf_wikitext_103_«train|valid»_split'" + USE,
 }
 KEPT = {
@@ -106,6 +113,7 @@ KEPT = {
     "comment in a class": "class A:\n # «a|b»\n b = 1" + USE,
     "cached instances": "class B: pass\nA = {«|1: B()»}\n"
     "f = tool(pure=True, key=None)(lambda: A or B())",
+    "singleton": "class A:\n b = None\n @classmethod\n def c(cls): cls.b = cls()\n«|A.c()»" + KEYED,
     "unused submodule": "import pkg as A«|, pkg.text»" + USE + "\n# pkg/__init__.py\n# pkg/text.py",
     "captured value": "def make(A): return tool(pure=True, key=None)(lambda: A)\nf = make(«1|2»)",
     "absent library": "@tool(pure=True)\ndef f():\n import os, sys, absent\n"
@@ -125,9 +133,24 @@ WARNED = [
     ("A", "from importlib import import_module as A" + USE),
     ("A", "class A(library.BaseSettings): pass" + USE),
     ("A", "A = threading.local()" + USE),
+    ("A", "A = threading.Event()" + USE),
+    ("A", "import string\nclass A(enum.Enum): B = string.Template('b')" + USE),
+    ("A.b", "class A:\n b = None\ndef c(): A.b = A()\nf = tool(pure=True)(c)"),
+    ("the cache of A", "b = tool(lambda call: 1)\n@functools.cache\ndef A(): return b()" + USE),
     ("A", "A = contextvars.ContextVar('a')" + USE),
     ("A", "A = collections.deque().pop" + USE),
     ("__subclasses__", "class A: pass\nf = tool(pure=True)(lambda: A.__subclasses__())"),
+]
+# The second text runs after the first call, as a later cell of a notebook does.
+CHANGED = [
+    ("import pkg as A" + USE + "\n# pkg/__init__.py", "A.b = 1"),
+    ("def A(): pass" + USE, "A.b = 1"),
+    (
+        "A = functools.singledispatch(lambda it: 0)\nA.register(int, lambda it: 1)" + USE,
+        "A.register(int, lambda it: 2)",
+    ),
+    ("B = []\n@dataclass\nclass A: a: list = field(default_factory=B.copy)" + USE, "B.append(1)"),
+    ("class A(enum.Enum): B = {'b': []}" + USE, "A.B.value['b'].append(1)"),
 ]
 
 
@@ -162,6 +185,14 @@ def test_an_edit_changes_the_key_if_it_can_change_the_result(name):
     source = (FOLLOWED | KEPT)[name]
     (old, warned), (new, _), (again, _) = (key_of(source, side) for side in (1, 2, 1))
     assert (old != new, again, warned) == (name in FOLLOWED, old, [])
+
+
+@pytest.mark.parametrize(("source", "change"), CHANGED)
+def test_a_change_in_a_running_process_changes_the_key(source, change):
+    (old, _), _ = key_of(source)
+    names = vars(sys.modules["edited"])
+    exec(change, names)  # noqa: S102 (the text is the test's own)
+    assert names["f"].__evalmesh_tool__.identity.text(is_taped=True) != old
 
 
 @pytest.mark.parametrize(("name", "source"), WARNED)

@@ -98,6 +98,32 @@ def test_async_generators_have_inputs_and_nested_tools():
         assert (asyncio.run(collect()), len(ran)) == (f"first {text}", runs)
 
 
+def test_a_result_is_not_stored_under_arguments_that_were_changed():
+    @tool(pure=True)
+    def each(items):
+        yield from items
+
+    stream = each(items := ["a"])
+    next(stream)
+    items.append("b")
+    with pytest.warns(evalmesh.CacheWarning, match="arguments were changed"):
+        assert (list(stream), list(each(["a"]))) == (["b"], ["a"])
+
+    @tool(pure=True)
+    async def last(history):
+        return history[-1]
+
+    async def turn(history, text):
+        history.append(text)
+        return await last(history)
+
+    async def turns(history):
+        return [*await asyncio.gather(*(turn(history, it) for it in "abc")), await last(["a"])]
+
+    with pytest.warns(evalmesh.CacheWarning, match="arguments were changed"):
+        assert asyncio.run(turns([])) == ["a", "b", "c", "a"]
+
+
 def test_a_program_is_cached():
     chunks = []
     first = evalmesh.run(WORDFREQ, ["1"], stdin="b a b", on_output=lambda *it: chunks.append(it))

@@ -5,6 +5,7 @@ import dataclasses
 import datetime
 import decimal
 import enum
+import functools
 import math
 import os
 import sys
@@ -78,6 +79,33 @@ class Message(pydantic.BaseModel, extra="allow"):
     score: Annotated[int, pydantic.AfterValidator(lambda it: it * 2)]
 
 
+class Masked(str):
+    def __str__(self) -> str:
+        return "***"
+
+
+class Attributes(dict):
+    __getattr__ = dict.__getitem__
+
+
+@dataclasses.dataclass
+class Output(dict):
+    size: int = 0
+
+
+@dataclasses.dataclass
+class Page:
+    @functools.cached_property
+    def title(self) -> str:
+        return "computed"
+
+
+def output(**items: int) -> Output:
+    value = Output()
+    value.update(items)
+    return value
+
+
 NOON = datetime.datetime(2020, 1, 2, 12)
 PARTS = [Image(body=b"\xff", source="https://example.com/a"), Text(Body=b"a")]
 VALUES = [
@@ -101,6 +129,8 @@ VALUES = [
     (datetime.datetime, NOON.replace(tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"), fold=1)),
     (list[float], (1, 2.0)),
     (Cat | Dog, Dog("a")),
+    (Masked, Masked("a")),
+    (Attributes, Attributes(a=1)),
     (Any, "é" * 100_000),
     (Message, Message(parts=PARTS, score=1, more=[1])),
 ]
@@ -179,6 +209,9 @@ def test_a_hit_has_the_hidden_state_of_the_result():
     model = hit(costed(2.5), "costed")
     assert (model._cost, model.model_fields_set) == (2.5, set())
     assert hit(Bot("large"), "bot")._model == "large"
+    page = Page()
+    page.title = "assigned"
+    assert hit(page, "page").title == "assigned"
 
 
 @pytest.mark.parametrize("options", [{}, {"identity": "hidden", "version": 1}])
@@ -194,12 +227,22 @@ def test_arguments_whose_hidden_state_differs_share_no_answer(options):
         times = [
             NOON.replace(tzinfo=zoneinfo.ZoneInfo(it)) for it in ("Europe/Oslo", "Africa/Lagos")
         ]
-        return [Bot("small"), Bot("large"), costed(1), costed(2), *ordered, *swapped, *times]
+        rows = [collections.namedtuple("Pandas", it)(1, 2) for it in ("a b", "b a")]
+        others = [*rows, Masked("a"), Masked("b"), output(a=1), output(a=2)]
+        return [Bot("a"), Bot("b"), costed(1), costed(2), *ordered, *swapped, *times, *others]
 
     for _ in range(2):
-        assert [number(it) for it in values()] == list(range(1, 11))
+        assert [number(it) for it in values()] == list(range(1, 17))
     with pytest.warns(evalmesh.CacheWarning, match=r"not cached.*Bot\._model"):
         assert number.answer(Bot(iter(()))).id is None
+
+
+@pytest.mark.parametrize("options", [{}, {"version": 1}])
+def test_classes_of_one_name_are_told_apart(options):
+    a, b = (type("Name", (str,), {"__module__": it})() for it in ("pytest", "pydantic"))
+    modules = tool(pure=True, **options)(lambda values: [it.__module__ for it in values])
+    for values in ([a], [b], [a, b], [b, a]):
+        assert modules(values) == modules.__wrapped__(values)
 
 
 class Money:
@@ -219,7 +262,7 @@ def test_other_languages_get_no_form_that_only_python_reads(monkeypatch):
     function = returning(Any, (1, 2), "shared tuple", identity="shared", version=1)
     replay = function.options(policy="replay")
     assert function() == replay() == (1, 2)
-    monkeypatch.setattr(evalmesh._inputs, "value", os.environ.get)
+    monkeypatch.setattr(evalmesh._inputs, "value", lambda name, _: os.environ.get(name))
     with pytest.raises(evalmesh.Missing):
         replay()
 
@@ -245,6 +288,7 @@ def test_different_arguments_have_different_keys(options):
         (Any, object(), "object is not JSON"),
         (Any, Cat("a"), "Cat would come back as dict"),
         (Cat, Dog("a"), "Dog is not Cat"),
+        (Output, output(a=1), "does not fit"),
         (Any, "\ud800", ""),
     ],
 )

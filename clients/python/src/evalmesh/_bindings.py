@@ -1,5 +1,6 @@
 """The variables that a key was made from, so that a call notices when one is bound anew."""
 
+import operator
 import types
 import weakref
 from collections.abc import Mapping
@@ -15,6 +16,7 @@ class Bindings:
         self._items: list[tuple[Mapping[str, Any], str, Any]] = []
         self._attributes: list[tuple[object, str, Any]] = []
         self._sizes: list[tuple[Mapping[Any, Any], int]] = []
+        self._contents: list[tuple[Any, list[Any]]] = []
 
     def item(self, names: Mapping[str, Any], name: str) -> Any:
         value = names.get(name, ABSENT)
@@ -33,6 +35,17 @@ class Bindings:
     def size(self, table: Mapping[Any, Any]) -> None:
         self._sizes.append((table, len(table)))
 
+    def content(self, value: Any) -> None:
+        """Binds the items of the built-in containers in a value."""
+        if type(value) in (list, dict, set, tuple):
+            if any(value is it for it, _ in self._contents):
+                return
+            items = _items(value)
+            if type(value) is not tuple:
+                self._contents.append((value, items))
+            for item in items:
+                self.content(item)
+
     def hold(self) -> bool:
         """Whether all are bound as they were."""
         # Each hit runs this, so the common case makes no call of `_is`.
@@ -42,11 +55,18 @@ class Bindings:
         for owner, name, held in self._attributes:
             if (value := _attribute(owner, name)) is not held and not _is(value, held):
                 return False
+        for value, held in self._contents:
+            if len(items := _items(value)) != len(held) or any(map(operator.is_not, items, held)):
+                return False
         return all(len(names) == size for names, size in self._sizes)
 
 
 class _WeakTool(weakref.ref[Any]):
     """A tool must not be kept alive, or lookups would go on finding it by its name."""
+
+
+def _items(container: Any) -> list[Any]:
+    return [*container, *container.values()] if type(container) is dict else list(container)
 
 
 def _held(value: Any) -> Any:

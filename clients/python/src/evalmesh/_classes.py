@@ -27,8 +27,8 @@ ALIASES = (types.GenericAlias, types.UnionType)
 NATIVE = (types.MethodDescriptorType, types.WrapperDescriptorType, types.MethodWrapperType)
 ZONE = datetime.tzinfo
 _SLOTS = (types.MemberDescriptorType, types.GetSetDescriptorType)
-_ADDED = ("_abc_impl", "_is_protocol", "_is_runtime_protocol", "model_config")
-_ADDED_BY_OLD_PYDANTIC = ("model_fields", "model_computed_fields")
+_ADDED = ("_abc_impl", "_is_protocol", "_is_runtime_protocol")
+_ADDED_TO_MODELS = ("model_config", "model_fields", "model_computed_fields")
 _ADDED_SPECIAL = re.compile(
     r"__(module|qualname|doc|dict|weakref|slots|slotnames|hash|annotat.*|firstlineno"
     r"|static_attributes|classcell|classdictcell|abstractmethods|orig_bases|parameters|type_params"
@@ -51,7 +51,10 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
         bases.append(type(kind))
     texts = [kind.__qualname__, walk.value(tuple(bases), way), walk.values(_hints(kind), whole)]
     if issubclass(kind, enum.Enum):
-        texts.append(walk.value([(it.name, it.value) for it in kind.__members__.values()], whole))
+        members = [(it.name, it.value) for it in kind.__members__.values()]
+        for _, value in members:
+            walk.bindings.content(value)
+        texts.append(walk.value(members, dataclasses.replace(whole, is_quiet=way.is_quiet)))
     if walk.has_code:
         source, settings = _source.outline(kind)
         if settings:
@@ -64,8 +67,8 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
                 # A library has derived it from the class statement, as SQLAlchemy does `__table__`.
                 is_derived = _is_special(name) and bool(source) and name not in source
                 place = dataclasses.replace(way, is_quiet=is_derived)
-                texts.append(walk.values({name: walk.bindings.item(own, name)}, place))
-    return str(texts)
+                texts.append(walk.class_attribute(kind, name, place))
+    return str([it for it in texts if it])
 
 
 def heading(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
@@ -166,7 +169,7 @@ def _is_written(walk: "Walk", kind: type, name: str, value: Any) -> bool:
     if is_special and (isinstance(function, NATIVE) or inspect.isbuiltin(function)):
         return False
     if is_model(kind):
-        return name not in _ADDED_BY_OLD_PYDANTIC
+        return name not in _ADDED_TO_MODELS
     if issubclass(kind, enum.Enum):
         is_reserved = is_special and not name.startswith("__")
         return not is_reserved and name not in kind.__members__

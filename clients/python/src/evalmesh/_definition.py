@@ -16,8 +16,8 @@ from typing import Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 from . import _classes, _codecs, _results, _variants
 from ._call import Call
 from ._errors import Error, warn_once
-from ._identity import Code, Given, Identity
-from ._values import encode, hidden, no_note, to_json
+from ._identity import Code, Given, HiddenState, Identity
+from ._values import encode, hidden, no_note, snapshot, to_json
 
 T = TypeVar("T")
 
@@ -146,6 +146,10 @@ class Definition:
             raise TypeError(f"`{self.name}` has no parameter {', '.join(sorted(unknown))}")
         self.keyed = [it.name for it in parameters if it.name not in ignored]
         is_plain = not ignored and all(it.kind <= it.POSITIONAL_OR_KEYWORD for it in parameters)
+        # A decorator sees which arguments were omitted, and may fill in others than the defaults.
+        is_decorated = hasattr(self.function, "__wrapped__")
+        optional = [it.name for it in parameters if it.default is not it.empty]
+        self._fillable = [it for it in optional if is_decorated and it not in ignored]
         self._plain_count = len(parameters) if is_plain else None
 
     def with_options(self, options: Options) -> "Definition":
@@ -172,6 +176,11 @@ class Definition:
             other.variant = None
         return other
 
+    def derived_dir(self) -> str | None:
+        """Its directory, if a running tool has given it that."""
+        own: str | None = self.options.get("dir")
+        return None if self.variant and self.variant.settings.get("dir") == own else own
+
     def is_derived_to_run(self) -> bool:
         """Whether a running tool has given it a policy of its own that reads no cache."""
         policy = self.options.get("policy")
@@ -187,7 +196,8 @@ class Definition:
         """For the key of a tool that uses this one: a label, the function unless a version stands
         for it, and whether there is a key."""
         given = self.identity.given
-        label = [self.name, given.identity, given.version, self.options.get("sample", 0)]
+        origin = given.identity if given.version is None else self.identity.base
+        label = [self.name, origin, given.version, self.options.get("sample", 0)]
         function = self.function if given.version is None else None
         return to_json([*label, _in_order(self.identity.keys)]), function, given.has_key
 
@@ -208,8 +218,16 @@ class Definition:
         if code:
             codes.append(code)
         self._warn_of_unfollowed([name for it in codes for name in it.unfollowed])
+        if outdated := [name for it in codes for name in it.outdated]:
+            self._disable(
+                body,
+                f"the cache of {', '.join(outdated)} has results of code or constants that have "
+                "changed since; call its `cache_clear()`",
+            )
+        if self._fillable:
+            self._add_omitted(body, args, kwargs)
         if objects and self.identity.given.is_memoised:
-            self._add_hidden_state(body, values, objects)
+            self._add_hidden_state(body, values, objects, classes)
         root = self.identity.home.root if any(it.has_root for it in codes) else None
         return Request(body, root, list(classes))
 
@@ -219,6 +237,27 @@ class Definition:
         if keys != body["keys"][: len(keys)]:
             return True
         return bool(self.identity.text(is_taped) != body["identity"])
+
+    def has_other_arguments(
+        self, body: dict[str, Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> bool:
+        """Whether the arguments were changed since the request was made from them."""
+        try:
+            present = self._arguments(self._keyed_values(args, kwargs), no_note)
+        except (TypeError, RuntimeError):  # the second if another thread is changing a dictionary
+            return True
+        return to_json(present) != to_json(body["arguments"])
+
+    def snapshot(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """The arguments, with copies of the built-in containers in those that are in the key."""
+        if len(self.keyed) == len(self.signature.parameters):
+            return snapshot(args), snapshot(kwargs)
+        bound = self.signature.bind(*args, **kwargs)
+        for name in bound.arguments.keys() & self.keyed:
+            bound.arguments[name] = snapshot(bound.arguments[name])
+        return bound.args, bound.kwargs
 
     def _code_of_classes(self, objects: list[Any]) -> dict[type, Code]:
         kinds = {it if isinstance(it, type) else type(it) for it in objects}
@@ -244,29 +283,49 @@ class Definition:
                 "that does not affect its answers"
             )
 
+    def _add_omitted(
+        self, body: dict[str, Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        given = self.identity.given
+        if not given.is_memoised or (self.is_shared and given.version is not None):
+            return
+        passed = self.signature.bind(*args, **kwargs).arguments
+        if omitted := [it for it in self._fillable if it not in passed]:
+            body["keys"] = [*body["keys"], {"@omitted": omitted}]
+
     def _add_hidden_state(
-        self, body: dict[str, Any], values: list[Any], objects: list[Any]
+        self, body: dict[str, Any], values: list[Any], objects: list[Any], walked: dict[type, Code]
     ) -> None:
         """It is a key and no argument, so that a tape does not show it."""
-        if not any(map(hidden, objects)):
+        # Arguments have only the names of their classes.
+        kinds = set() if self.is_shared else {*map(type, objects)}
+        modules = {it: self.identity.module_of(it) for it in kinds if not _codecs.of(it)}
+        if named := {
+            f"{at}.{it.__name__}" for it, at in modules.items() if at and it not in walked
+        }:
+            body["keys"] = [*body["keys"], {"@modules": sorted(named)}]
+        has_namesakes = len({it.__qualname__ for it in modules}) < len(modules)
+        if not has_namesakes and not any(map(hidden, objects)):
             return
-        unknown: list[str] = []
+        state = HiddenState(self.identity)
 
         def note(value: Any) -> str:
-            digest, left_out = self.identity.hidden(value)
-            unknown.extend(left_out)
-            return digest
+            return state.digest(value) + (modules.get(type(value), "") if has_namesakes else "")
 
         if (noted := self._arguments(values, note)) != body["arguments"]:
             body["keys"] = [*body["keys"], noted]
-        if unknown and not self.identity.given.has_key:
-            warn_once(
-                f"the tool `{self.name}` is not cached, because its arguments hold "
-                f"{', '.join(dict.fromkeys(unknown))}; add `key=value`, or `key=None` if that does "
-                "not affect its answers, or use `evalmesh.register_type`"
+        if state.unknown and not self.identity.given.has_key:
+            self._disable(
+                body,
+                f"its arguments hold {', '.join(dict.fromkeys(state.unknown))}; add `key=value`, "
+                "or `key=None` if that does not affect its answers, or use "
+                "`evalmesh.register_type`",
             )
-            if body.get("policy") not in ("replay", "once"):
-                body["policy"] = "disabled"
+
+    def _disable(self, body: dict[str, Any], reason: str) -> None:
+        warn_once(f"the tool `{self.name}` is not cached, because {reason}")
+        if body.get("policy") not in ("replay", "once"):
+            body["policy"] = "disabled"
 
     def _keyed_values(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
         if not kwargs and len(args) == self._plain_count:

@@ -33,6 +33,7 @@ _LOCAL_CLASS = (
     "with an instance of a class that is defined in a function, so its answer is not reused; "
     "define the class at the top of a module"
 )
+_CHANGED = "its arguments were changed during the call; copy them before changing them"
 _AMBIGUOUS = (
     "and several different tools have that name, so its answers are not reused by other "
     "processes, and a switch between them is not noticed; give them different names"
@@ -51,7 +52,6 @@ def _mentions(data: Any, text: str) -> bool:
 class Exchange:
     is_closed = False
     _has_children = False
-    _has_given_items = False
     _is_volatile = False
     # Whether the claim ended during the run: the node exited, or another caller was faster.
     _is_lost = False
@@ -64,6 +64,9 @@ class Exchange:
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
         self.is_memoised = tool.identity.given.is_memoised
+        # The cached items that the caller has got, and those of them that the node will send again.
+        self._given: list[Any] = []
+        self._repeated: list[Any] = []
         # The nested calls whose results the function has not been given.
         self._open_children: set[Exchange] = set()
         parent: Exchange | None = _variants.current.get()
@@ -79,6 +82,8 @@ class Exchange:
         if self._parent and is_taped:
             # The node knows that too, but only while the enclosing call has its claim.
             self.request["tape"] = self._parent._tape()
+        # Other tasks run during the lookup, but not before the first `await` of a plain coroutine.
+        self._snapshot = tool.snapshot(args, kwargs) if self.is_memoised and not blocking else None
         self._has_own_dir = "dir" in self.request
         if not self._has_own_dir:
             self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
@@ -148,7 +153,7 @@ class Exchange:
     def _variable(self, name: str) -> str | None:
         """The value of a variable, or the definitions of the tools with a name."""
         if not name.startswith(_variants.TOOL_PREFIX):
-            return _inputs.value(name)
+            return _inputs.value(name, self.tool.identity.home)
         variants = _variants.visible(name.removeprefix(_variants.TOOL_PREFIX), self.tool.variant)
         described = _variants.descriptions(variants, self._is_taped())
         return to_json([with_environment(it) for it in described])
@@ -187,9 +192,13 @@ class Exchange:
                 self._hang_up()
             if name == "env":
                 self.tool.variables.update(data["names"])
+                self._repeated = self._given[::-1]
             elif name == "error":
                 raise from_json(data)
-            elif name == "restart" and self._has_given_items:
+            elif name == "item" and self._repeated[-1:] == [data]:
+                self._repeated.pop()
+                continue
+            elif self._repeated or (name == "restart" and self._given):
                 raise Error(f"the producer of the stream `{self.tool.name}` has failed")
             elif name == "claim" and self._response:
                 self._claim = (self._response.address, data["claim"])
@@ -226,6 +235,10 @@ class Exchange:
     async def _depend_on_call(self, inner: "Exchange") -> None:
         """Tracks what the description of a nested tool does not show."""
         self._is_volatile |= inner.tool.is_derived_to_run()
+        # The path of the checkout is not in this tool's key.
+        asked = [inner.request["arguments"], inner.tool.derived_dir()]
+        if self._root and _mentions(asked, self._root):
+            await self._track_variable(_inputs.CHECKOUT, inner._blocking)
         for kind in inner._classes:
             if name := _inputs.name_of(kind):
                 await self._track_variable(name, inner._blocking)
@@ -234,7 +247,7 @@ class Exchange:
                 self.tool.warn_about(inner.tool, _LOCAL_CLASS)
 
     async def _track_variable(self, name: str, blocking: bool) -> None:
-        read = {"kind": "env", "name": name, "value": _inputs.value(name)}
+        read = {"kind": "env", "name": name, "value": _inputs.value(name, self.tool.identity.home)}
         if (read, None) not in self._reads:
             self.tool.variables.add(name)
             self._reads.append((read, None))
@@ -247,7 +260,7 @@ class Exchange:
         except Misfit as error:
             self._hang_up()
             policy = self.request.get("policy", "normal")
-            if self._has_given_items:
+            if self._given:
                 raise
             if policy in ("replay", "once"):
                 raise Missing(str(error), "missing") from error
@@ -293,7 +306,7 @@ class Exchange:
             except Unavailable as error:
                 was_connected = self._response is not None
                 self._hang_up()
-                if self._has_given_items:
+                if self._given:
                     raise
                 if may_retry and was_connected and not isinstance(error, Unresponsive):
                     await self._let_payer_go_first()
@@ -304,9 +317,9 @@ class Exchange:
                 break
             if name == "item":
                 item = self.tool.decode(data, is_item=True)
-                self._has_given_items = True
+                self._given.append(data)
                 return [item]
-            if name == "claim" and self._has_given_items:
+            if name == "claim" and self._given:
                 raise Error(f"the producer of the stream `{self.tool.name}` has failed")
             if name == "end":
                 self.answer = self._answer_of(data)
@@ -340,12 +353,20 @@ class Exchange:
 
     def start(self) -> Any:
         """Calls the function."""
+        if (self._claim or self._snapshot) and self._has_other_arguments():
+            self._give_up(TypeError(_CHANGED))
+            self._args, self._kwargs = self._snapshot or (self._args, self._kwargs)
         _models.announce(self)
         args, index = self._args, self.tool.call_index
         if index is not None:
             call = Call(self._track, self._context)
             args = (*args[:index], call, *args[index:])
         return self.tool.function(*args, **self._kwargs)
+
+    def _has_other_arguments(self) -> bool:
+        return self.is_memoised and self.tool.has_other_arguments(
+            self.request, self._args, self._kwargs
+        )
 
     def running(self) -> contextlib.AbstractContextManager[None]:
         return _variants.within(self)
@@ -418,6 +439,10 @@ class Exchange:
     async def commit(self, value: Any) -> Answer[Any]:
         """Records the result. If another caller was faster, its result counts."""
         end = None
+        # The caller of a plain function waits, so a change is the function's own.
+        was_suspended = self.tool.is_async or self.tool.is_stream
+        if was_suspended and (self._claim or self._is_lost) and self._has_other_arguments():
+            self._give_up(TypeError(_CHANGED))
         if self._claim or self._is_lost:
             self._is_volatile |= bool(self._open_children)
             if self.tool.has_changed(self.request, self._is_taped()):

@@ -71,5 +71,6 @@ def is_machinery(kind: type) -> bool:
 
 
 def is_variable(kind: type) -> bool:
-    """Whether it has a value for each thread or task."""
-    return issubclass(kind, (threading.local, contextvars.ContextVar))
+    """Whether such an object has a value: a flag, or one for each thread or task."""
+    is_flag = any(it.__name__ == "Event" for it in kind.__mro__)
+    return is_flag or issubclass(kind, (threading.local, contextvars.ContextVar))

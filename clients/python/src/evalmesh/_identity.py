@@ -3,16 +3,23 @@
 import contextlib
 import inspect
 import os
+import sys
 import types
+import weakref
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from . import _classes, _former
 from ._bindings import Bindings
+from ._constants import Texts
 from ._errors import warn_once
 from ._project import Home
-from ._values import SCALARS, UNSET, encode, hidden, to_json
+from ._values import FIELDS, SCALARS, UNIT, UNSET, encode, hidden, to_json
 from ._walk import Walk, Way
+
+# For each function with `functools.cache`, and each project: the digest of the code that has
+# filled the cache. It is empty if several have.
+_filled_by: weakref.WeakKeyDictionary[Any, dict[str | None, str]] = weakref.WeakKeyDictionary()
 
 
 class Code(NamedTuple):
@@ -22,6 +29,8 @@ class Code(NamedTuple):
     unfollowed: list[str]
     has_root: bool
     bindings: Bindings
+    outdated: list[str]
+    """The names of the functions whose `functools.cache` has results of other code."""
 
 
 class Given(NamedTuple):
@@ -48,7 +57,7 @@ class Identity:
         """`key` is `None` if the tool has none."""
         self._function, self._inner, self.given = function, inner, given
         self._signature, self._keyed = signature, keyed
-        self._base = _path(inner) if given.identity is None else given.identity
+        self.base = _path(inner) if given.identity is None else given.identity
         self.home = Home(inner.__globals__)
         self._source_hash = ""
         self._walked: dict[type | None, Code] = {}
@@ -78,14 +87,14 @@ class Identity:
         return self._keys
 
     def _encode_key(self) -> list[Any]:
-        return [encode(self._key, self.given.identity is None, lambda it: self.hidden(it)[0])]
+        return [encode(self._key, self.given.identity is None, HiddenState(self).digest)]
 
     def text(self, is_taped: bool) -> str:
         """The identity as the code is now."""
         return self.text_of(self.code(), is_taped)
 
     def text_of(self, code: Code | None, is_taped: bool) -> str:
-        text = self._base
+        text = self.base
         if not self.given.is_memoised:
             return text
         if self.given.identity is None and (place := self.home.name(is_taped)):
@@ -104,16 +113,16 @@ class Identity:
             elif parameter.default is not parameter.empty:
                 # A call that uses such a default is refused.
                 with contextlib.suppress(TypeError, RecursionError):
-                    default = encode(parameter.default, True, lambda it: self.hidden(it)[0])
+                    default = encode(parameter.default, True, HiddenState(self).digest)
                     implied.append(f" {name}={to_json(default)}")
         return self.text(is_taped) + "".join(implied)
 
     def former(self) -> str:
         """The identity in version 0.1."""
         if self.given.version is not None:
-            return self._base
+            return self.base
         self._source_hash = self._source_hash or _former.source_hash(self._inner)
-        return f"{self._base} {self._source_hash}"
+        return f"{self.base} {self._source_hash}"
 
     def code(self, of: type | None = None) -> Code | None:
         """The function and its result's class, or else the class of an argument.
@@ -127,7 +136,7 @@ class Identity:
 
     def _cached(self, of: type | None) -> Code | None:
         code = self._walked.get(of)
-        if code is None or not code.bindings.hold():
+        if code is None or code.outdated or not code.bindings.hold():
             code = self._walked[of] = self._walk(of, self.given.version is None)
         return code if code.digest else None
 
@@ -144,19 +153,33 @@ class Identity:
             digest = walk.digest(roots, self._inner, self.given.has_key)
         is_empty = not has_code and not walk.has_project_code
         unfollowed = list(walk.unfollowed) if has_code else []
-        return Code("" if is_empty else digest, unfollowed, walk.texts.has_root, walk.bindings)
+        outdated = []
+        for cache in walk.caches if has_code else ():
+            helper = Walk(self.home, texts=walk.texts)
+            present = helper.digest([(cache, Way(""))])
+            helper_name = inspect.unwrap(cache).__name__
+            if self._is_outdated(cache, present):
+                outdated.append(helper_name)
+            if helper.has_inputs:
+                # Only the call that fills the cache gets the inputs of that tool.
+                unfollowed.append(f"the cache of {helper_name}")
+        digest = "" if is_empty else digest
+        return Code(digest, unfollowed, walk.texts.has_root, walk.bindings, outdated)
 
-    def hidden(self, value: Any) -> tuple[str, list[str]]:
-        """A hash of the hidden state of an argument, and the names of what it must leave out."""
-        state = hidden(value)
-        if self.given.identity is not None:
-            # Other languages set all fields.
-            state.pop(UNSET, None)
-        if not state:
-            return "", []
-        walk, kind = Walk(self.home, self.given.version is None), type(value).__qualname__
-        roots = [(state, Way(kind, by_content=True))]
-        return walk.digest(roots), [it for it in walk.unfollowed if it.startswith(f"{kind}.")]
+    def _is_outdated(self, cache: Any, digest: str) -> bool:
+        digests, root = _filled_by.setdefault(cache, {}), self.home.root
+        is_current = not cache.cache_info().currsize or digests.get(root, digest) == digest
+        digests[root] = digest if is_current else ""
+        return not is_current
+
+    def module_of(self, kind: type) -> str:
+        """What tells a class from others of its name, if its code does not."""
+        module = sys.modules.get(kind.__module__)
+        if self.home.has_class(kind):
+            return _module_name(kind.__module__, vars(module) if module else {})
+        # Libraries move their classes between modules.
+        package = kind.__module__.partition(".")[0]
+        return "" if package in sys.stdlib_module_names else package
 
     def captured(self) -> list[str]:
         """The names of the values that the function and the project's wrappers of it hold."""
@@ -174,14 +197,60 @@ class Identity:
         return names
 
 
+class HiddenState:
+    """Hashes what the objects in the arguments of one call, or in a `key`, hide."""
+
+    def __init__(self, identity: Identity) -> None:
+        self._home, self._given = identity.home, identity.given
+        self.unknown: list[str] = []
+        """The names of what it had to leave out."""
+        self._texts: Texts | None = None
+        # The objects of a long list often have the same state. It is kept, so that ids stay unique.
+        self._known: dict[object, tuple[str, object]] = {}
+
+    def digest(self, value: Any) -> str:
+        state, kind = hidden(value), type(value)
+        if self._given.identity is not None:
+            # Other languages set all fields, and have neither units nor names in tuples.
+            state.pop(UNSET, None)
+            state.pop(UNIT, None)
+            if FIELDS in state and _is_declared(kind):
+                del state[FIELDS]
+        if not state:
+            return ""
+        same = (
+            kind,
+            *(
+                (name, *it) if name in (UNSET, FIELDS) else (name, id(it))
+                for name, it in state.items()
+            ),
+        )
+        if same not in self._known:
+            self._texts = self._texts or Texts(self._home.root)
+            walk = Walk(self._home, self._given.version is None, self._texts)
+            name = kind.__qualname__
+            self._known[same] = walk.digest([(state, Way(name, by_content=True))]), state
+            self.unknown += [it for it in walk.unfollowed if it.startswith(f"{name}.")]
+        return self._known[same][0]
+
+
+def _is_declared(kind: type) -> bool:
+    """Whether its name stands for its fields, unlike that of the rows of `itertuples`."""
+    is_at_top = getattr(sys.modules.get(kind.__module__), kind.__name__, None) is kind
+    return is_at_top or kind.__qualname__ != kind.__name__
+
+
 def _path(function: Any) -> str:
-    """The module and name. A script has the name under which it would be imported."""
-    module = function.__module__
+    module = _module_name(function.__module__, function.__globals__)
+    return f"python:{module}.{function.__qualname__}"
+
+
+def _module_name(module: str, names: dict[str, Any]) -> str:
+    """A script has the name under which it would be imported."""
     if module in ("__main__", "__mp_main__"):
-        names = function.__globals__
         script = os.path.splitext(os.path.basename(names.get("__file__", "__main__")))[0]
         module = getattr(names.get("__spec__"), "name", script)
-    return f"python:{module}.{function.__qualname__}"
+    return module
 
 
 def _captured(function: Any, wrapped: Any) -> list[str]:

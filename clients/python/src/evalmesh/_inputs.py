@@ -13,12 +13,16 @@ from ._walk import Walk, Way
 
 # A result that only Python can read depends on it.
 PYTHON = "the caller is Python"
+CHECKOUT = "the path of the checkout"
 # Stands for the code of a class, such as that of an argument of a nested call.
 _CLASS = "the class "
 _walked: dict[type, Code] = {}
 
 
-def value(name: str) -> str | None:
+def value(name: str, home: Home) -> str | None:
+    """`home` is that of the tool."""
+    if name == CHECKOUT:
+        return home.root
     if name == PYTHON:
         return "yes"
     if not name.startswith(_CLASS):
@@ -46,5 +50,5 @@ def _code(kind: type) -> Code:
     if code is None or not code.bindings.hold():
         walk = Walk(Home(vars(sys.modules[kind.__module__])), True)
         digest = walk.digest([(kind, Way(kind.__name__))])
-        code = _walked[kind] = Code(digest, [], walk.texts.has_root, walk.bindings)
+        code = _walked[kind] = Code(digest, [], walk.texts.has_root, walk.bindings, [])
     return code

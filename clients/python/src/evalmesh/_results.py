@@ -16,7 +16,7 @@ from typing import Any
 from . import _codecs
 from ._arrays import Buffer
 from ._build import How, Record, build
-from ._values import SETS, content, encode, hidden, is_model, untag
+from ._values import SETS, content, encode, field_names, hidden, is_cached_property, is_model, untag
 
 _EXACT = "@exact"
 _COLLECTIONS = {"@tuple": tuple, "@set": set, "@frozenset": frozenset}
@@ -80,8 +80,27 @@ def _pack(value: Any) -> Any:
     if codec := _codecs.of(kind):
         return {"@object": [codec.name, _pack(codec.encode(value))]}
     if dataclasses.is_dataclass(kind) or is_model(kind):
-        return {"@record": [kind.__qualname__, _pack(content(value)), _pack(hidden(value))]}
+        return {"@record": [kind.__qualname__, _pack(content(value)), _pack(_state(value))]}
     return _pack(content(value))
+
+
+def _state(value: Any) -> dict[str, Any]:
+    """Hidden state, with the values of cached properties, since they may have been assigned."""
+    state = hidden(value)
+    if dataclasses.is_dataclass(value) or is_model(type(value)):
+        fields = field_names(type(value))
+        for name, item in sorted(getattr(value, "__dict__", {}).items()):
+            if name not in fields and is_cached_property(type(value), name) and _is_storable(item):
+                state[name] = item
+    return state
+
+
+def _is_storable(value: Any) -> bool:
+    """Whether it comes back without an annotation."""
+    try:
+        return not difference(value, _unpack(_pack(value)))
+    except (TypeError, RecursionError):
+        return False
 
 
 def _unpack(data: Any) -> Any:
@@ -130,8 +149,8 @@ def difference(value: Any, copy: Any) -> str | None:
         is_same, pairs = value == copy, ((item, equals[item]) for item in value)
     elif (codec := _codecs.of(kind)) and (kind not in _CLOCK_TIMES):
         pairs = [(codec.encode(value), codec.encode(copy))]
-    elif difference(hidden(value), hidden(copy)):
-        names = ", ".join(sorted(it.lstrip("@") for it in {*hidden(value), *hidden(copy)}))
+    elif difference(_state(value), _state(copy)):
+        names = ", ".join(sorted(it.lstrip("@") for it in {*_state(value), *_state(copy)}))
         return f"the state of {kind.__qualname__} ({names}) would come back changed"
     else:
         pairs = [(content(value), content(copy))]

@@ -38,6 +38,8 @@ class Uses(NamedTuple):
     captured: set[tuple[str, ...]]
     assigned_globals: set[str]
     assigned_captured: set[str]
+    assigned_attributes: set[str]
+    """Each with the variable before it, as in `cls.instance`."""
     imports: set[tuple[int, str, tuple[str, ...]]]
     """The number of leading dots, the module, and the names after `import`."""
     imported: set[tuple[str, ...]]
@@ -256,6 +258,8 @@ def uses(code: types.CodeType) -> Uses:
                 found.globals.update(tuple(it.split(".")) for it in re.findall(r"[\w.]+", hint))
             elif not isinstance(name, str) or not name.isidentifier():
                 continue
+            elif action == "STORE_ATTR":
+                found.assigned_attributes.add(f"{_variables(steps[index - 1])[-1]}.{name}")
             elif action in ("STORE_GLOBAL", "DELETE_GLOBAL"):
                 found.assigned_globals.add(name)
             elif action in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"):

@@ -32,6 +32,16 @@ SCALARS = (str, int, float, bytes)
 BUILT_IN: tuple[type, ...] = (*SCALARS, tuple, list, dict, *SETS)
 # Among the hidden state of a model: the fields that were not set, and that the plain form has.
 UNSET = "@unset"
+# Also among hidden state: the names in a named tuple, and the resolution of a time of pandas.
+FIELDS = "@fields"
+UNIT = "@unit"
+# These ignore what a subclass has defined, such as a `__str__` that masks the text.
+_AS_SCALAR: dict[type, Callable[[Any], Any]] = {
+    str: str.__str__,
+    int: int.__int__,
+    float: float.__float__,
+    bytes: lambda it: bytes(memoryview(it)),
+}
 
 
 def tag_bytes(data: bytes) -> dict[str, str]:
@@ -124,11 +134,25 @@ def content(value: Any) -> Any:
         return str(value)
     if isinstance(value, bytearray):
         return bytes(value)
+    return _built_in(value)
+
+
+def _built_in(value: Any) -> Any:
     for base in BUILT_IN:
         if isinstance(value, base):
-            return base(value)
+            return _AS_SCALAR.get(base, base)(value)
     name = type(value).__qualname__
     raise TypeError(f"{name} is not JSON, bytes, an array, a dataclass, a model or registered")
+
+
+def snapshot(value: Any) -> Any:
+    """A copy of the built-in containers in a value. It shares all other objects."""
+    kind = type(value)
+    if kind is list or kind is tuple:
+        return kind([snapshot(item) for item in value])
+    if kind is dict:
+        return {key: snapshot(item) for key, item in value.items()}
+    return value.copy() if kind is set else value
 
 
 def is_model(kind: type) -> bool:
@@ -148,20 +172,38 @@ def field_names(kind: type) -> list[str]:
 
 def attributes(value: Any) -> dict[str, Any]:
     """The attributes of an object that are not fields, nor computed from them on demand."""
-    kind = type(value)
-    found = {**getattr(value, "__dict__", {}), **(getattr(value, "__pydantic_private__", {}) or {})}
-    for base in kind.__mro__:
-        for name, member in vars(base).items() if "__slots__" in vars(base) else ():
-            if isinstance(member, types.MemberDescriptorType) and hasattr(value, name):
-                found[name] = getattr(value, name)
+    kind: type = type(value)
+    found = dict(getattr(value, "__dict__", {}))
+    if is_model(kind):
+        found |= getattr(value, "__pydantic_private__", None) or {}
+    for name in _slots(kind):
+        if hasattr(value, name):
+            found[name] = getattr(value, name)
+    if not found:
+        return found
     fields = field_names(kind)
     return {
         name: item
         for name, item in sorted(found.items(), key=lambda it: it[0])
         if name not in fields
         and not (name.startswith("__") and name.endswith("__"))
-        and not isinstance(getattr(kind, name, None), functools.cached_property)
+        and not is_cached_property(kind, name)
     }
+
+
+@functools.lru_cache(maxsize=256)
+def _slots(kind: type) -> list[str]:
+    return [
+        name
+        for base in kind.__mro__
+        if "__slots__" in vars(base)
+        for name, member in vars(base).items()
+        if isinstance(member, types.MemberDescriptorType) and not name.startswith("__pydantic_")
+    ]
+
+
+def is_cached_property(kind: type, name: str) -> bool:
+    return isinstance(getattr(kind, name, None), functools.cached_property)
 
 
 def hidden(value: Any) -> dict[str, Any]:
@@ -170,11 +212,17 @@ def hidden(value: Any) -> dict[str, Any]:
     if isinstance(value, enum.Enum) or is_text(kind) or codec_of_key(value):
         return {}
     state = attributes(value)
+    if isinstance(value, BUILT_IN) and dataclasses.is_dataclass(kind) and _built_in(value):
+        state["@items"] = _built_in(value)
     if isinstance(value, datetime.datetime | datetime.time):
         if not _is_only_an_offset(value.tzinfo):
             state["@zone"] = value.tzinfo
         if value.fold:
             state["@fold"] = value.fold
+        if unit := getattr(value, "unit", None):
+            state[UNIT] = unit
+    elif isinstance(value, tuple) and hasattr(kind, "_fields"):
+        state[FIELDS] = list(kind._fields)
     elif isinstance(value, collections.OrderedDict):
         state["@order"] = list(value)
     elif isinstance(value, collections.defaultdict):

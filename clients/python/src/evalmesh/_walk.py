@@ -29,7 +29,7 @@ from ._arrays import Buffer
 from ._bindings import ABSENT, TOOL, Bindings
 from ._constants import SECRET, Texts
 from ._project import Home
-from ._values import BUILT_IN, SETS, attributes, content, field_names, is_model, is_text
+from ._values import BUILT_IN, SCALARS, SETS, attributes, content, field_names, is_model, is_text
 
 # What these reach is known only when they run.
 _DYNAMIC = {"eval", "exec", "globals", "__import__"}
@@ -51,6 +51,11 @@ _DYNAMIC_IN_MODULES = {
 _NEUTRAL_PACKAGES = {"tenacity", "backoff", "stamina", "cachetools", *sys.stdlib_module_names}
 # Another dictionary in a wrapper may be a cache.
 _OPTIONS = re.compile("kw|args|param|option|config|setting")
+# In the expressions that pandas takes in these methods, `@name` is a variable.
+_TAKE_EXPRESSIONS = {"query", "eval"}
+_IN_EXPRESSION = re.compile(r"(?<!\w)@(\w+(?:\.\w+)*)")
+# In place of the id of a variable's scope, for an attribute that the code assigns.
+_ATTRIBUTE = 0
 _OF_TOOL = ("options", "sample", "forget", "answer")
 _MUTABLE_CODECS = ("bytearray", "Counter", "OrderedDict", "deque", "defaultdict", "user.")
 _IMMUTABLE_OF_ARRAYS = (
@@ -81,12 +86,16 @@ class Way:
 
 
 class Walk:
-    def __init__(self, home: Home, has_code: bool = True) -> None:
+    def __init__(self, home: Home, has_code: bool = True, texts: Texts | None = None) -> None:
         """Without `has_code`, classes count only by their names and fields."""
         self.home, self.has_code = home, has_code
-        self.bindings, self.texts = Bindings(), Texts(home.root)
+        self.bindings, self.texts = Bindings(), texts or Texts(home.root)
         self.unfollowed: dict[str, None] = {}
         self.has_project_code = False
+        self.caches: dict[Any, None] = {}
+        """The project's functions with `functools.cache`."""
+        self.has_inputs = False
+        """Whether the code reaches a tool that takes a `Call`."""
         self._numbers: dict[int, tuple[int, Any]] = {}
         self._pending: deque[Callable[[], str]] = deque()
         # The variables that the code assigns, and those that it reads.
@@ -132,6 +141,18 @@ class Walk:
         """Attributes or keyword arguments."""
         named = {name: dataclasses.replace(way, name=f"{way.name}.{name}") for name in values}
         return str([(name, self._named(values[name], named[name])) for name in sorted(values)])
+
+    def class_attribute(self, kind: type, name: str, way: Way) -> str:
+        """One that the code fills on first use, such as a singleton, is left out."""
+        value = self.bindings.item(vars(kind), name)
+        if not isinstance(value, (*SCALARS, type)) and not inspect.isroutine(value):
+            places = {(_ATTRIBUTE, f"{owner}.{name}") for owner in ("cls", kind.__name__)}
+            self._read |= places
+            if places & self._assigned:
+                self._follow_code_in(value)
+                self._unfollowed(way.to(f"{way.name}.{name}"))
+                return ""
+        return self.values({name: value}, way)
 
     def _named(self, value: Any, way: Way) -> str:
         name = way.name.rpartition(".")[2]
@@ -225,7 +246,7 @@ class Walk:
             return f"module {module.__name__}"
 
         def describe() -> str:
-            present = {it for it in names if it.isidentifier()}
+            present = {it for it in self.bindings.names(names) if it.isidentifier()}
             # Which of its submodules a package has depends on what else was imported.
             optional = {it for it in present if _is_submodule(module, it)}
             if optional:
@@ -263,9 +284,13 @@ class Walk:
             bound = getattr(value, "__self__", None)
             if bound is None or isinstance(bound, type | types.ModuleType):
                 return _public_name(value)
+            if way.by_content:
+                self.bindings.content(bound)
             return f"{value.__name__} of {self._value(bound, way)}"
         wrapped = inspect.getattr_static(value, "__wrapped__", None)
         if callable(wrapped) and not self.home.has_class(kind):
+            if kind.__name__ == "_lru_cache_wrapper" and self._is_own(wrapped):
+                self.caches[value] = None
             held = getattr(value, "__dict__", {})
             settings = (
                 self._settings(_module_name(kind), held, way) if self._is_own(wrapped) else ""
@@ -283,6 +308,7 @@ class Walk:
         if tool and function.__globals__.get("__package__") == __package__:
             label, inner, has_key = tool.as_used()
             self.bindings.attribute(tool.identity, "keys")
+            self.has_inputs |= tool.call_index is not None
             if self.has_code:
                 added = vars(function).keys() - {*getattr(tool.function, "__dict__", ()), *_OF_TOOL}
                 label += self._attributes_of(function, added, way)
@@ -322,7 +348,7 @@ class Walk:
             registry = vars(inner).get("registry")
             if isinstance(registry, Mapping):
                 self.bindings.size(registry)
-                pending += registry.values()
+                pending += [self.bindings.item(registry, it) for it in registry]
                 found += [self.value(tuple(registry), way)] if self.has_code else []
             pending += held.values()
             wrapped = vars(inner).get("__wrapped__")
@@ -360,12 +386,14 @@ class Walk:
         cells = dict(zip(code.co_freevars, function.__closure__ or (), strict=True))
         self._assigned |= {(id(names), name) for name in uses.assigned_globals}
         self._assigned |= {(id(cells[name]), name) for name in uses.assigned_captured}
+        self._assigned |= {(_ATTRIBUTE, name) for name in uses.assigned_attributes}
         self._mentioned |= uses.names
         if "__subclasses__" in uses.names:
             self._unfollowed(way.to("__subclasses__"))
         has_key = self._has_key(function)
         texts = [_source.text(code, names)]
-        texts += [self._global(names, chain, way) for chain in sorted(uses.globals)]
+        chains = uses.globals | _in_expressions(uses, names)
+        texts += [self._global(names, chain, way) for chain in sorted(chains)]
         texts += [self._captured(cells[it[0]], it, has_key) for it in sorted(uses.captured)]
         texts += [self._import(names, *it, way) for it in sorted(uses.imports)]
         for chain in sorted(uses.imported):
@@ -384,6 +412,7 @@ class Walk:
         return str(list(dict.fromkeys(filter(None, texts))))
 
     def _attributes_of(self, function: types.FunctionType, names: Iterable[str], way: Way) -> str:
+        self.bindings.size(vars(function))
         added = [it for it in names if not it.startswith("__")]
         return self.values({it: self.bindings.item(vars(function), it) for it in added}, way)
 
@@ -501,6 +530,14 @@ class Walk:
         return (
             name + (self._value(wrapped, way) if callable(wrapped) else "") + self._unfollowed(way)
         )
+
+
+def _in_expressions(uses: _source.Uses, names: dict[str, Any]) -> set[tuple[str, ...]]:
+    """The variables in texts such as that of `frame.query("x > @LIMIT")`."""
+    if not uses.names & _TAKE_EXPRESSIONS:
+        return set()
+    texts = [it for it in (*uses.names, *map(names.get, uses.names)) if type(it) is str]
+    return {tuple(it.split(".")) for text in texts for it in _IN_EXPRESSION.findall(text)}
 
 
 def _is_submodule(package: types.ModuleType, name: str) -> bool:
