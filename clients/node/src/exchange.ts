@@ -12,7 +12,14 @@ import { type Answer, type Definition, tapeOf } from "./definition.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
 import { Unresponsive } from "./liveness.js";
 import { callHeader, secrets } from "./models.js";
-import { JAVASCRIPT, asNested, isDerivedToRun, variable, warnOfFormer } from "./nested.js";
+import {
+  CHECKOUT,
+  JAVASCRIPT,
+  asNested,
+  isDerivedToRun,
+  variable,
+  warnOfFormer,
+} from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
 import { Permits } from "./permits.js";
 import { Question } from "./question.js";
@@ -50,7 +57,10 @@ export class Exchange {
   /** The same call on the next node, made while the function still ran. */
   #resumed?: Promise<Response | undefined>;
   #claim?: { address: Address; id: string };
-  #hasGivenItems = false;
+  /** The cached items that the caller has got. */
+  readonly #given: unknown[] = [];
+  /** Those of them that the node will send again, the next one last. */
+  #repeated: unknown[] = [];
   #isVolatile = false;
   /** Whether the claim ended during the run: the node exited, or another caller was faster. */
   #isLost = false;
@@ -76,7 +86,24 @@ export class Exchange {
       throw error;
     }
     if (this.#parent) this.#parent.#openChildren.add(this);
-    if (this.#parent && isDerivedToRun(tool)) this.#parent.#isVolatile = true;
+    if (this.#parent) this.#parent.#dependOn(this);
+  }
+
+  /** Tracks what the description of a nested tool does not show. */
+  #dependOn(inner: Exchange): void {
+    const { options, variant } = inner.#tool;
+    if (isDerivedToRun(inner.#tool)) this.#isVolatile = true;
+    const derivedDir = variant?.definition.options.dir === options.dir ? null : options.dir;
+    // The path of the checkout is not in this tool's key.
+    if (this.question.hasCheckout(inner.question.arguments + JSON.stringify(derivedDir ?? null))) {
+      this.#trackOwn(CHECKOUT);
+    }
+  }
+
+  /** Tracks one of the client's own variables. */
+  #trackOwn(name: string): void {
+    if (this.#reads.some(([read]) => read.name === name)) return;
+    void this.#read({ kind: "env", name, value: variable(name, this.#tool, this.#isTaped) });
   }
 
   get isMemoised(): boolean {
@@ -152,7 +179,7 @@ export class Exchange {
     } catch (error) {
       const wasConnected = this.#response !== undefined;
       this.#hangUp();
-      if (!hasKind(error, "unavailable") || this.#hasGivenItems) throw error;
+      if (!hasKind(error, "unavailable") || this.#given.length > 0) throw error;
       if (mayRetry && wasConnected && !(error instanceof Unresponsive)) {
         if (this.#isPaid) await setTimeout(HEAD_START_MILLIS);
         return this.#lookUp(false);
@@ -166,7 +193,7 @@ export class Exchange {
     }
     if (event.name === "end") this.answer = this.#answerOf(event.data as End);
     if (event.name !== "item") return undefined;
-    this.#hasGivenItems = true;
+    this.#given.push(event.data);
     return { item: decode(event.data) };
   }
 
@@ -177,7 +204,9 @@ export class Exchange {
       this.question.checkCode();
     });
     const call = new Call((read) => this.#read(read));
-    return this.running(() => this.#tool.function.call(undefined, call, ...this.#args));
+    const result = this.running(() => this.#tool.function.call(undefined, call, ...this.#args));
+    this.#ifRecorded(() => this.question.acceptArguments());
+    return result;
   }
 
   /** Makes this call the parent of the tools that `work` calls. */
@@ -212,11 +241,20 @@ export class Exchange {
     if (this.#claim || this.#isLost) this.#giveUp("a value was sent to it");
   }
 
+  /** The consumer has thrown into the stream. That is an ordinary way to end it, so no warning. */
+  noteThrow(): void {
+    this.#hangUp();
+    this.#isLost = false;
+  }
+
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     this.answer = { value, origin: "computed", id: null };
     if (this.#openChildren.size > 0 || this.#openReads > 0) this.#isVolatile = true;
-    this.#ifRecorded(() => this.question.checkCode());
+    this.#ifRecorded(() => {
+      this.question.checkArguments();
+      this.question.checkCode();
+    });
     // A generator without a result ends with `null` in other languages.
     const { name, isShared, isStream, isTracked } = this.#tool;
     const json = this.#encode(isShared && isStream ? (value ?? null) : value);
@@ -286,10 +324,7 @@ export class Exchange {
     return this.#ifRecorded(() => {
       const { json, isPortable } = encodeResult(value);
       this.question.checkResult(json);
-      const isTracked = this.#reads.some(([read]) => read.name === JAVASCRIPT);
-      if (this.#tool.isShared && !isPortable && !isTracked) {
-        void this.#read({ kind: "env", name: JAVASCRIPT, value: "yes" });
-      }
+      if (this.#tool.isShared && !isPortable) this.#trackOwn(JAVASCRIPT);
       return json;
     });
   }
@@ -342,12 +377,18 @@ export class Exchange {
         this.#hangUp();
       }
       if (name === "error") throw errorOf(data);
-      if (["restart", "claim"].includes(name) && this.#hasGivenItems) {
+      if (name === "item" && isDeepStrictEqual(this.#repeated.slice(-1), [data])) {
+        this.#repeated.pop();
+        continue;
+      }
+      const isOtherRun = name !== "env" && this.#repeated.length > 0;
+      if (isOtherRun || (["restart", "claim"].includes(name) && this.#given.length > 0)) {
         const message = `the producer of the stream \`${this.#tool.name}\` has failed`;
         throw new EvalmeshError("node", message);
       }
       if (name === "env") {
         (data as { names: string[] }).names.forEach((it) => this.#tool.variables.add(it));
+        this.#repeated = [...this.#given].reverse();
       } else if (name === "claim") {
         this.#claim = { address: response.address, id: (data as { claim: string }).claim };
       }

@@ -6,7 +6,7 @@ import { messageOf, warnOnce } from "./errors.js";
 import { Inspector } from "./inspector.js";
 import type { Home } from "./project.js";
 import { isNative, textOf } from "./source.js";
-import { type Code, Walk } from "./walk.js";
+import { type Code, type Root, Walk } from "./walk.js";
 
 /** A walk over so many functions takes longer than many tools do. */
 const LARGE = 500;
@@ -45,6 +45,17 @@ export class Identity {
       throw new TypeError(`the tool \`${given.name}\` has no source, so it needs a version`);
     }
     this.former = given.hasVersion ? this.#base : `${this.#base} ${sourceHash(toolFunction)}`;
+  }
+
+  get checkout(): string | undefined {
+    return this.#home.root;
+  }
+
+  /** Where a walk begins, if the code is in the key. */
+  get followed(): Root | undefined {
+    const { name, hasVersion, hasKey, isMemoised } = this.#given;
+    if (hasVersion || !isMemoised) return undefined;
+    return { value: this.#function, way: { name, skipsCaptured: hasKey } };
   }
 
   /** As the code and its variables are now. Warns of what it must leave out, unless it is quiet. */

@@ -6,6 +6,7 @@ import { TOOL_PREFIX, type Variant } from "./variants.js";
 
 /** A variable that other clients find unset. A result that they cannot read depends on it. */
 export const JAVASCRIPT = "the caller is JavaScript";
+export const CHECKOUT = "the path of the checkout";
 
 const UNKNOWN =
   "which is defined while it runs, so its answer is not reused; define both beforehand";
@@ -33,6 +34,7 @@ function listed(variants: Variant<Definition>[], descriptions: string[], isTaped
 /** The value of a variable, or the definitions of the tools with a name. */
 export function variable(name: string, tool: Definition, isTaped: boolean): string | null {
   if (name === JAVASCRIPT) return "yes";
+  if (name === CHECKOUT) return tool.identity.checkout ?? null;
   if (!name.startsWith(TOOL_PREFIX)) return process.env[name] ?? null;
   const found = registry.visible(name.slice(TOOL_PREFIX.length), tool.variant);
   const descriptions = found.map((it) => description(it, isTaped));

@@ -1,6 +1,7 @@
 /** Looks into objects and functions without running the project's code. */
 
 import { Module, createRequire, isBuiltin } from "node:module";
+import { win32 } from "node:path";
 import { types } from "node:util";
 
 import { textOf } from "./source.js";
@@ -125,6 +126,7 @@ export function nativeName(value: object): string {
 /** The name under which a module of Node exports a function. Those of `zlib` all have one name. */
 export function exportedName(value: object, module: string): string | undefined {
   if (!isBuiltin(module)) return undefined;
+  if (memberOf(win32, nameOf(value)) === value) return `win32.${nameOf(value)}`;
   const exports = createRequire(process.execPath)(module) as object;
   return [nameOf(value), ...Object.keys(exports)].find((it) => memberOf(exports, it) === value);
 }

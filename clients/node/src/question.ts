@@ -24,12 +24,15 @@ export class Question {
   readonly #tape?: string;
   readonly #identity: Present;
   readonly #keys: string[];
+  /** The arguments as JSON, with the changes that the function is known to have made itself. */
+  #expected: string;
 
   /** @param tape That of the tool's caller, or else its own. */
   constructor(tool: Definition, args: unknown[], dir: string, tape: string | undefined) {
     this.#tool = tool;
     this.#args = args;
     this.#encoded = encodeArguments(tool, args);
+    this.#expected = this.#encoded.json;
     this.#dir = dir;
     this.#tape = tape;
     this.#identity = tool.identity.present(tape !== undefined, false);
@@ -60,11 +63,17 @@ export class Question {
     return this.#with(identity.former, key ? [key.json] : [], { policy: "replay", tape });
   }
 
-  /** Throws if the caller has changed the arguments during the lookup. */
+  /** Throws if the caller may have changed the arguments. */
   checkArguments(): void {
-    if (encodeArguments(this.#tool, this.#args).json !== this.#encoded.json) {
-      throw new Error("its arguments were changed before it ran");
+    if (!this.#tool.isMemoised) return;
+    if (encodeArguments(this.#tool, this.#args).json !== this.#expected) {
+      throw new Error("its arguments were changed during the call; copy them before changing them");
     }
+  }
+
+  /** Takes the arguments as they are now. Only the function has run since they were checked. */
+  acceptArguments(): void {
+    if (this.#tool.isMemoised) this.#expected = encodeArguments(this.#tool, this.#args).json;
   }
 
   /** Throws if the key no longer stands for the code. */
@@ -79,11 +88,16 @@ export class Question {
 
   /** Throws if a result is right only in this checkout. */
   checkResult(json: string): void {
-    const { root } = this.#identity;
-    // An escape such as that of a line break would look like a part of the path.
-    if (root && withoutRoot(json.replace(/\\[nrt]/g, " "), root).includes("\0")) {
+    if (this.hasCheckout(json)) {
       throw new Error("it has the path of this checkout, and others share its key");
     }
+  }
+
+  /** Whether JSON has the path of the checkout, which was left out of the key. */
+  hasCheckout(json: string): boolean {
+    const { root } = this.#identity;
+    // An escape such as that of a line break would look like a part of the path.
+    return !!root && withoutRoot(json.replace(/\\[nrt]/g, " "), root).includes("\0");
   }
 
   #with(identity: string, keys: string[], settings: { policy?: string; tape?: string }): string {

@@ -4,7 +4,7 @@ import type { Call } from "./call.js";
 import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./definition.js";
 import { define, keysOf, withOptions } from "./definition.js";
 import { Exchange } from "./exchange.js";
-import { labels } from "./walk.js";
+import { tools } from "./walk.js";
 
 interface Methods<A extends unknown[]> {
   /** The same tool with other options. */
@@ -47,7 +47,11 @@ export function tool(name: string, toolFunction: ToolFunction, options: ToolOpti
 function wrap(definition: Definition): object {
   const made = callable(definition);
   const { sample = 0, scope } = definition.options;
-  labels.set(made, () => JSON.stringify([definition.fields, keysOf(definition), sample, scope]));
+  const { fields, identity } = definition;
+  const { followed } = identity;
+  const origin = () => (followed ? "" : identity.present(true).text);
+  const label = () => JSON.stringify([fields, keysOf(definition), sample, scope, origin()]);
+  tools.set(made, { label, followed });
   return made;
 }
 
@@ -92,10 +96,17 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
     }
     if (exchange.answer) return exchange.answer.value;
     producers.set(request, (producer = new Producer(exchange)));
-    for (let sent: unknown; ;) {
-      const next = await producer.next(sent);
+    for (let step = producer.next(undefined); ;) {
+      const next = await step;
       if (next.done) return next.value;
-      sent = yield next.value;
+      let sent: unknown;
+      try {
+        sent = yield next.value;
+      } catch (error) {
+        step = producer.throw(error);
+        continue;
+      }
+      step = producer.next(sent);
     }
   } finally {
     if (producers.get(request) === producer) producers.delete(request);
@@ -126,14 +137,21 @@ class Producer {
       if (this.#ahead.length > 0) throw new TypeError(TAKES_NO_VALUE);
       this.#exchange.noteInput();
     }
-    return this.#ahead.shift() ?? this.#step(sent);
+    return this.#ahead.shift() ?? this.#step(() => this.#generator.next(sent));
+  }
+
+  throw(error: unknown): Promise<Step> {
+    // The generator has gone past the item that the consumer has.
+    if (this.#ahead.length > 0) throw error;
+    this.#exchange.noteThrow();
+    return this.#step(() => this.#generator.throw(error));
   }
 
   /** Runs to the end, without waiting for the consumer. */
   async runAhead(): Promise<void> {
     this.#runsAhead = true;
     while (!this.#isOver) {
-      this.#ahead.push(this.#step());
+      this.#ahead.push(this.#step(() => this.#generator.next()));
       await this.#last;
     }
   }
@@ -143,11 +161,11 @@ class Producer {
     await this.#generator.return(undefined);
   }
 
-  #step(sent?: unknown): Promise<Step> {
+  #step(resume: () => Step | Promise<Step>): Promise<Step> {
     const exchange = this.#exchange;
     const step = this.#last.then(async (): Promise<Step> => {
       if (this.#isOver) return { done: true, value: undefined };
-      const { done, value } = await exchange.running(() => this.#generator.next(sent));
+      const { done, value } = await exchange.running(resume);
       if (!done) {
         const copy = await exchange.emit(value);
         // The generator may change the item before the consumer gets it.

@@ -65,8 +65,17 @@ interface Facts {
   captures?: "nothing" | "module" | "more";
 }
 
-/** What stands for each tool in the keys of others. The node follows its code and inputs. */
-export const labels = new WeakMap<object, () => string>();
+/** The function of a tool. */
+export interface Root {
+  value: object;
+  way: Way;
+}
+
+/**
+ * What stands for each tool in the keys of others. The node follows a nested call, but a queue or a
+ * shared promise may make the call elsewhere. So the code counts too, unless it has a version.
+ */
+export const tools = new WeakMap<object, { label: () => string; followed?: Root }>();
 
 /** In a bundle, libraries look like the project's code. */
 const MAX_VALUES = 2000;
@@ -96,6 +105,9 @@ export class Walk {
   readonly #pending: (() => string)[] = [];
   /** The classes of instances inside other objects. They are numbered last; see `from`. */
   readonly #innerClasses: object[] = [];
+  /** The functions of other tools. They come after all else, since they warn themselves. */
+  readonly #otherTools: Root[] = [];
+  #isQuiet = false;
   /** What `#held` has returned. */
   readonly #searched = new Map<object, string>();
   /** The methods whose `this` has been followed, by their objects. */
@@ -122,6 +134,10 @@ export class Walk {
       if (index < this.#pending.length - 1) continue;
       // An instance that the code makes on first use adds nothing now, and so keeps the digest.
       for (const it of this.#innerClasses.splice(0)) this.#function(it, { name: nameOf(it) });
+      if (index < this.#pending.length - 1) continue;
+      this.#isQuiet = true;
+      for (const it of this.#otherTools) hash.update(this.#function(it.value, it.way));
+      this.#otherTools.length = 0;
     }
     if (this.#assigned.size > before) {
       return new Walk(this.#inspector, this.#home, this.#assigned).from(root, way);
@@ -132,7 +148,7 @@ export class Walk {
   }
 
   #leaveOut(name: string): string {
-    this.#unfollowed.add(name);
+    if (!this.#isQuiet) this.#unfollowed.add(name);
     return "?";
   }
 
@@ -155,7 +171,12 @@ export class Walk {
     if (!isData || types.isModuleNamespaceObject(value) || !Object.isFrozen(value)) {
       return this.#leaveOut(name) + this.#held(value, name);
     }
-    return this.#later(value, () => this.#properties(value, name, Reflect.ownKeys(value)));
+    // A prototype without a constructor is the project's own object, such as a table of defaults.
+    const parent = Object.getPrototypeOf(value) as object | null;
+    const inherited = () =>
+      parent && !Object.hasOwn(parent, "constructor") ? this.#object(parent, name) : "";
+    const own = () => this.#properties(value, name, Reflect.ownKeys(value));
+    return this.#later(value, () => own() + inherited());
   }
 
   /** The code of the project in an object whose data is not in the key: its class and functions. */
@@ -241,8 +262,9 @@ export class Walk {
   }
 
   #function(value: object, way: Way): string {
-    const label = labels.get(value);
-    if (label) return label();
+    const tool = tools.get(value);
+    if (tool?.followed) this.#otherTools.push(tool.followed);
+    if (tool) return tool.label();
     if (value === process.cwd) return this.#leaveOut("process.cwd");
     if (isNative(this.#facts(value).text)) return this.#later(value, () => this.#bound(value, way));
     if (!this.#libraryOf(value)) return this.#later(value, () => this.#code(value, way));
@@ -353,7 +375,7 @@ export class Walk {
   }
 
   #isOwn(value: object): boolean {
-    if (labels.has(value)) return true;
+    if (tools.has(value)) return true;
     const { text, target } = this.#facts(value);
     if (!isNative(text)) return !this.#libraryOf(value);
     return typeof target === "function" && this.#isOwn(target);
@@ -436,6 +458,10 @@ export class Walk {
     // Those of the runtime are not enumerable, or are functions that can be deleted.
     const property = Object.getOwnPropertyDescriptor(globalThis, name);
     const value: unknown = property?.value;
+    // A class does not capture the variable in the computed name of a member.
+    const path = [name, ...rest].join(".");
+    const isMemberName = /^class\b/.test(facts.text) && facts.text.includes(`[${path}]`);
+    if (!property && isMemberName) return this.#leaveOut(path);
     if (!property || value === undefined) return "";
     if (!property.enumerable && Object(value) === value) return "";
     if (typeof value === "function" && property.configurable) {
@@ -487,7 +513,7 @@ export class Walk {
 
   /** A property of a function that is not part of its description. */
   #undescribed(value: object, key: string): { value?: unknown } | undefined {
-    if (labels.has(value) || types.isProxy(value) || key === "prototype") return undefined;
+    if (tools.has(value) || types.isProxy(value) || key === "prototype") return undefined;
     // Which properties of Node's functions are getters depends on its version.
     const isOfPackage = (this.#libraryOf(value) ?? "node") !== "node";
     if (key !== "name" && !isOfPackage) return undefined;
@@ -497,7 +523,7 @@ export class Walk {
 
   /** What a method of a module or plain object uses through `this`. */
   #receiver(owner: object, method: unknown, user: Facts, way: Way): string {
-    if (typeof method !== "function" || labels.has(method)) return "";
+    if (typeof method !== "function" || tools.has(method)) return "";
     const facts = this.#facts(method);
     const library = this.#libraryOf(method);
     if (library === "node" || /^class\b/.test(facts.text) || isArrow(facts.text)) return "";

@@ -81,6 +81,10 @@ const PROGRAMS = [
   `const aUSED = () => {}, g = aUSED; const f = () => Number(g.name[1]);`,
   `const g = [Number.isNaN, isNaN][USED - 1]; const f = () => (g("a") ? 2 : 1);`,
   `import fs from "node:fs"; const f = () => fs.promises.stat && USED;`,
+  `import path from "node:path"; const p = [path.posix, path.win32][USED - 1];
+   const f = () => (p.join("a", "b") === "a/b" ? 1 : 2);`,
+  `const o = Object.freeze(Object.create(Object.freeze({ __proto__: null, n: USED })));
+   const f = () => o.n;`,
   `const SET = "hf_wikitext_USED_train_split"; const f = () => Number(SET[12]);`,
 ];
 
@@ -97,6 +101,9 @@ const HELD = [
   `class A { constructor(g) { this.g = g; } } const a = new A(() => USED); const f = () => a.g();`,
   `const o = new Proxy(Object.create({ n: () => USED }), {}); const f = () => o.n();`,
   `const o = { n: USED }; const f = (_, name = "m") => (o[name] = o.n);`,
+  // The call of the other tool is not nested.
+  `const g = tool("g", () => USED, { pure: true }), once = (h, it = h()) => () => h && it;
+   const shared = once(() => g()); await shared(); const f = () => shared();`,
   // What the code itself puts there does not count.
   `const queue = [], last = {}; const f = () => (queue.push((last[0] = () => 0)), USED);`,
   `class A {} class B { all = []; n() { this.a ??= new A(); this.all.push(f); return USED; } }
@@ -160,6 +167,7 @@ test("what cannot be followed gets one warning, which a key silences", async () 
     ["process.cwd", "import { cwd } from 'node:process'; const f = () => cwd().length;"],
     ['import("prompts")', "const f = async () => (await import('prompts')).n;"],
     ["this.n", "const { f } = new (class { n = 1; f = () => this.n })();"],
+    ["KEY", "const KEY = 'n'; class A { [KEY] = 1 } const f = () => new A().n;"],
     ["process.env.N", "const f = () => process.env.N;"],
     ["import()", "const f = async () => (await import(LIB)).n;"],
     ["password", "const password = 'made-up'; const f = () => password.length;"],

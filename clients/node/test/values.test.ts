@@ -87,6 +87,35 @@ test("a result is not stored under arguments that were changed meanwhile", async
   list.push(2);
   deepEqual([await first, await count([1])], [2, 1]);
   match(String(await warnings()), /arguments were changed/);
+
+  const items = function* (_: unknown, all: number[]) {
+    yield* all;
+  };
+  const each = tool("changed later", items, { pure: true });
+  const growing = [1];
+  for await (const it of each(growing)) if (it === 1) growing.push(2);
+  for await (const it of each([1])) equal(it, 1);
+  match(String(await warnings()), /arguments were changed/);
+
+  const sorts = tool("sorts", (_, all: number[]) => all.sort(), { pure: true });
+  await sorts([2, 1]);
+  equal((await sorts.answer([2, 1])).origin === "computed", false);
+});
+
+test("what is thrown into a stream arrives, and that run is not cached", async () => {
+  const recovers = function* () {
+    try {
+      yield "first";
+    } catch {
+      yield "recovered";
+    }
+  };
+  const made = tool("recovers", recovers, { pure: true });
+  for (const stream of [made(), made()]) {
+    await stream.next();
+    equal((await stream.throw(new Error())).value, "recovered");
+    equal((await stream.next()).done, true);
+  }
 });
 
 test("a result that other languages could not read depends on the language", async () => {
