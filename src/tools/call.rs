@@ -36,6 +36,8 @@ pub(super) struct Tracked {
     /// The calls that have begun, and have not told what they depend on. The tool may have dropped
     /// them, as a timeout does, or they have failed. Either may go otherwise the next time.
     pub(super) unfinished: usize,
+    /// Whether it has used a nested call whose inputs are not among its own.
+    pub(super) has_unknown_inputs: bool,
     /// The definitions of the tools that it has asked, directly or not.
     pub(super) tools: DefinitionsByName,
     pub(super) used: UsedAnswers,
@@ -145,6 +147,12 @@ impl Call {
     /// Says that the result may differ the next time, whatever the tool has read.
     pub(crate) fn prevent_recording(&self) {
         self.tracked().is_volatile = true;
+    }
+
+    /// Says that its next items may come from a nested call that is still under way.
+    #[cfg(feature = "cli")]
+    pub(crate) fn note_unknown_inputs(&self) {
+        self.tracked().has_unknown_inputs = true;
     }
 
     /// Says that a nested call has not given its answer.

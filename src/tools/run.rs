@@ -419,7 +419,7 @@ impl Run {
                 && tracked.tools.iter().all(|(name, it)| tools.get(name) == Some(it))
                 && !tracked.used.is_uncheckable;
         let has_read = !tracked.all.is_empty() || !tracked.used.answers.is_empty();
-        if !is_in_question {
+        if !is_in_question || tracked.has_unknown_inputs {
             Audience::Nobody
         } else if tracked.is_volatile || !(self.records_without_dependencies || has_read) {
             Audience::ThisMachine

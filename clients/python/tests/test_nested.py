@@ -389,3 +389,63 @@ def test_a_stream_gets_no_items_of_a_run_with_other_inputs():
     with ThreadPoolExecutor() as pool:
         items = pool.map(lambda name: list(review.options(dir=name)()), "ab")
         assert list(items) == [["a"], ["b"]]
+
+
+def test_a_caller_that_joins_a_stream_gets_each_item_once():
+    program = """
+import pathlib, time
+
+@evalmesh.tool(observed=True, version=1)
+def joined(call):
+    yield "first"
+    pathlib.Path("begun").touch()
+    time.sleep(1.5)
+    yield call.env("ABSENT")
+
+print(list(joined()))
+"""
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(python, program)
+        while not (Path("begun").exists() or first.done()):
+            time.sleep(0.02)
+        assert python(program) == first.result()
+
+
+def test_a_stream_gets_no_items_of_a_nested_call_with_other_inputs():
+    @tool(observed=True, version=1, key=None)
+    def relay():
+        yield from text_of_file()
+
+    for name in "ab":
+        Path(name).mkdir()
+        Path(name, "file").write_text(name)
+    with ThreadPoolExecutor() as pool:
+        items = pool.map(lambda name: list(relay.options(dir=name)()), "ab")
+        assert list(items) == [["a"], ["b"]]
+
+
+@tool(observed=True, version=1)
+def text_of_file(call: Call):
+    yield call.read_text("file")
+    time.sleep(0.5)
+
+
+def test_a_nested_call_with_the_path_of_the_checkout_keeps_the_answer_there():
+    program = """
+import os
+HERE = os.path.dirname(os.path.abspath(__file__))
+
+@evalmesh.tool(observed=True, version=1)
+def name_of(path):
+    return os.path.basename(path)
+
+@evalmesh.tool(identity="checkout")
+def own_name():
+    return name_of(HERE)
+
+print(own_name())
+"""
+    for name in "ab":
+        Path(name).mkdir()
+        Path(name, "pyproject.toml").touch()
+        assert python(program, f"{name}/script.py").strip() == name

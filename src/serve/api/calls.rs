@@ -46,6 +46,10 @@ const PARAMETERS: &str = "=parameters";
 const SECRETS: &str = "=secrets";
 const PROBE: &str = "=probe";
 
+/// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
+/// needs the header: it then knows that it was waiting for another one if this node ends.
+const HEADER_DELAY: Duration = Duration::from_millis(50);
+
 /// The body of a call. Without arguments, it describes a tool.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -139,7 +143,8 @@ impl Calls {
             not_taped,
             _permit: permit,
         };
-        let first = open.next().await.unwrap_or_default();
+        let first = tokio::time::timeout(HEADER_DELAY, open.next()).await.ok().flatten();
+        let first = first.unwrap_or_default();
         if open.stage == Stage::Ended && open.attachments.as_ref().is_none_or(VecDeque::is_empty) {
             return Ok(http::whole(StatusCode::OK, http::EVENT_STREAM, first));
         }

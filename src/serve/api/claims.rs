@@ -118,6 +118,9 @@ impl Claim {
     }
 
     pub(super) fn append(&self, Append { items }: Append) -> Responded {
+        if self.unfinished.load(Ordering::SeqCst) > 0 {
+            self.call.note_unknown_inputs();
+        }
         let emit = |item| {
             let item = Encoded::from_tagged_result(item)?;
             self.call.emit_encoded(&item).map_err(|error| error.to_string())

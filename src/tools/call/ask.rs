@@ -99,7 +99,9 @@ impl Call {
     ) -> Result<(), EvalError> {
         let Some(question) = question else {
             // A later lookup could not check it.
-            self.tracked().is_volatile |= reply.status.is_ok() || self.workspace.is_foreign();
+            let mut tracked = self.tracked();
+            tracked.is_volatile |= reply.status.is_ok() || self.workspace.is_foreign();
+            tracked.has_unknown_inputs = true;
             return Ok(());
         };
         let definitions = self.definitions_of(tool).await?;
