@@ -82,6 +82,12 @@ impl Hit {
         (self.question.id, self.answer.reply.answer())
     }
 
+    /// Whether it must be retracted for a new answer to `question` to be used. Of observations the
+    /// latest wins anyway, and a retraction would refuse the same value from a peer later.
+    fn would_hide(&self, question: &Question) -> bool {
+        self.question.id != question.id || question.request.class != Class::Observed
+    }
+
     fn answered(self) -> Answered {
         (self.answer.reply, self.answer.origin, Some(self.question))
     }
@@ -148,12 +154,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
             // An effectful tool's reply is still recorded, as history. A volatile tool's is not.
             let records = plan.records && self.class != Class::Volatile;
-            let replaced = recorded.ok().map(|hit| hit.key());
             let reason = if plan.reads_cache {
-                asked.reason(&question, replaced.is_some())
+                asked.reason(&question, recorded.is_ok())
             } else {
                 Reason::Forced
             };
+            let replaced =
+                recorded.ok().filter(|old| old.would_hide(&question)).map(|old| old.key());
             let (reply, question) =
                 Run::new(self, question, &asked.arguments, replaced).alone(records).await?;
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))

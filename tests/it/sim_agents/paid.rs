@@ -466,3 +466,27 @@ fn an_answer_that_cannot_be_checked_is_replaced_once() {
         assert_eq!(fleet.evaluations("step"), 2);
     });
 }
+
+#[test]
+fn a_refresh_to_an_earlier_value_reaches_all_members() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        let observe = async |index: usize, is_refresh: bool, now: u32| {
+            let agent = fleet.spawn(index, move |node: Host| async move {
+                let read = move |_: Call, (): ()| std::future::ready(Ok::<_, ToolError>(now));
+                let price = node.tool("price", 1, read).observed().key(&());
+                let called =
+                    if is_refresh { price.refresh(&()).await } else { price.call(&()).await };
+                called.unwrap().value
+            });
+            let value = agent.join().await;
+            fleet.sleep(Duration::from_secs(5)).await;
+            value
+        };
+        observe(0, false, 1).await;
+        observe(1, true, 2).await;
+        observe(0, true, 1).await;
+        for index in 0..3 {
+            assert_eq!(observe(index, false, 9).await, 1, "node {index}");
+        }
+    });
+}
