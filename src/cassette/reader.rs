@@ -12,13 +12,13 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use crate::id::{ContentId, Digest};
 use crate::ledger::{LedgerReader, ReadError, Recovery};
 use crate::membership::Trust;
 use crate::record::Record;
-use crate::request::Class;
+use crate::request::{Accept, Class};
 
 use super::health::Health;
 use super::index::Index;
@@ -47,6 +47,8 @@ pub(super) struct Inner {
     /// Whose answers are trusted. `None` if all are.
     trust: RwLock<Option<Trust>>,
     pub(super) retractions: RetractionStore,
+    /// Whose answers the node uses unless a caller says otherwise. Unset if those of all members.
+    pub(super) accept: OnceLock<Accept>,
 }
 
 /// The disk failed during a lookup, so it is not known whether there is a reply.
@@ -72,8 +74,18 @@ impl Cassette {
         let (counters, health, trust) = (Counters::default(), Health::default(), RwLock::default());
         counters.reset_to(&ledger.totals());
         let provenance = ProvenanceIndex::new(&ledger);
-        let inner =
-            Inner { ledger, index, provenance, counters, recovery, health, trust, retractions };
+        let accept = OnceLock::new();
+        let inner = Inner {
+            ledger,
+            index,
+            provenance,
+            counters,
+            recovery,
+            health,
+            trust,
+            retractions,
+            accept,
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -123,7 +135,7 @@ impl Cassette {
     /// that would otherwise cover the record.
     #[must_use]
     pub fn observed_at(&self, id: ContentId, class: &Class, now: u64) -> u64 {
-        let now = now.max(self.inner.retractions.first_valid_time(id, self.inner.ledger.node()));
+        let now = now.max(self.first_valid_time(id, class));
         let latest =
             if *class == Class::Observed { self.inner.index.latest_timestamp(&id) } else { Ok(0) };
         // If the disk fails, the new record cannot be written anyway.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use super::retraction_set::RetractionSet;
-use crate::id::{ContentId, NodeId};
+use crate::id::ContentId;
 use crate::ledger::{OpenError, Storage, retractions};
 use crate::limits::MAX_RETRACTED;
 use crate::message::Retraction;
@@ -44,13 +44,6 @@ impl RetractionStore {
     /// Whether any retraction of an answer to this question satisfies `test`.
     pub(super) fn any(&self, id: ContentId, test: impl FnMut(&Retraction) -> bool) -> bool {
         !self.is_empty.load(Ordering::SeqCst) && self.read().of_question(id).any(test)
-    }
-
-    /// The earliest time of a record of `producer` that no retraction covers.
-    pub(super) fn first_valid_time(&self, id: ContentId, producer: NodeId) -> u64 {
-        let set = self.read();
-        let relevant = set.of_question(id).filter(|it| it.concerns(producer));
-        relevant.map(|it| it.until.saturating_add(1)).max().unwrap_or(0)
     }
 
     /// Writes what the file lacks, which may include what an earlier call failed to write.

@@ -19,15 +19,34 @@ use crate::limits::MAX_RETRACTED;
 use crate::membership::Members;
 use crate::message::{CheckedRetractions, Retraction, RetractionMessage, StoredRetractions};
 use crate::record::Record;
+use crate::request::{Accept, Class};
 
 impl Cassette {
     /// Whether a signed retraction covers this record.
     pub(crate) fn is_withdrawn(&self, record: &Record) -> bool {
         self.inner.retractions.any(record.request, |it| {
-            it.concerns(record.producer)
-                && record.observed_at <= it.until
-                && it.answer == record.answer()
+            let is_named = it.concerns(record.producer) && it.answer == record.answer();
+            record.observed_at <= it.until && (is_named || self.outdates(it, &record.class))
         })
+    }
+
+    /// Whether a retraction also covers the earlier answers of others. An observation has replaced
+    /// them, and they must not come back. A node that would not have used it keeps them.
+    fn outdates(&self, retraction: &Retraction, class: &Class) -> bool {
+        let is_accepted = self.inner.accept.get().is_none_or(|it| it.allows(retraction.by));
+        *class == Class::Observed && (is_accepted || retraction.by == self.inner.ledger.node())
+    }
+
+    /// Sets the node's own `accept`, once.
+    pub(crate) fn set_accept(&self, accept: Accept) {
+        self.inner.accept.get_or_init(|| accept);
+    }
+
+    /// The earliest time of a new record of this node that no retraction covers.
+    pub(super) fn first_valid_time(&self, id: ContentId, class: &Class) -> u64 {
+        let (me, set) = (self.inner.ledger.node(), self.inner.retractions.read());
+        let relevant = set.of_question(id).filter(|it| it.concerns(me) || self.outdates(it, class));
+        relevant.map(|it| it.until.saturating_add(1)).max().unwrap_or(0)
     }
 
     /// Whether signed retractions cover all records of this answer here.
@@ -68,9 +87,17 @@ impl Cassette {
         records.retain(|it| {
             it.answer() == answer && (of_anybody || it.producer == me) && !it.stays_local()
         });
-        // The producer's clock may be ahead of this one.
-        let newest = records.iter().map(|record| record.observed_at).max();
-        Ok(newest.map(|newest| Retraction::sign(signer, (id, answer), newest.max(now), of_anybody)))
+        let Some(newest) = records.iter().max_by_key(|record| record.observed_at) else {
+            return Ok(None);
+        };
+        let until = if newest.class == Class::Observed && !of_anybody {
+            // Later observations of others have replaced this one, and stay.
+            newest.observed_at
+        } else {
+            // The producer's clock may be ahead of this one.
+            newest.observed_at.max(now)
+        };
+        Ok(Some(Retraction::sign(signer, (id, answer), until, of_anybody)))
     }
 
     /// Whether the ledger retracts a peer's answer to this question that other nodes still use.

@@ -221,6 +221,7 @@ impl NodeBuilder {
         // When the fleet last lost a member, or 0 if it never did. Older answers that were derived
         // from other answers are not trusted, since they may rest on that member's.
         let lost_at = node.inner.fleet.read().as_ref().map_or(0, |fleet| fleet.lost_at);
+        node.cassette().set_accept(node.inner.accept.clone());
         node.cassette().set_trust(Trust { me, members: Arc::clone(&members), lost_at });
         let config = Config {
             fallback_delay: self.fallback_delay,

@@ -31,7 +31,7 @@ const OWN_RUN: RunName = RunName { node: NodeId::from_bytes([0; 32]), number: 0 
 /// Who may read the items of a run, besides its own caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Audience {
-    /// The tool has read something that is not in its question, and may differ for other callers.
+    /// The tool has used something that is not in its question, and may differ for other callers.
     Nobody,
     /// Its result could not be recorded if it ended now.
     ThisMachine,

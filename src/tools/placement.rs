@@ -27,6 +27,7 @@ use crate::node::activity::Reason;
 use crate::node::control::calls;
 use crate::node::streams::random_name;
 use crate::placement::{Place, tool_key};
+use crate::request::AnswerFrom;
 use crate::stream::protocol::{Op, Outcome};
 
 /// While this exists, members of the fleet can have a tool run here; see [`Tool::offer`].
@@ -116,10 +117,26 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Self { place, ..self.clone() }
     }
 
+    /// Whether the recorded reply cannot be used, and a peer could compute one that can.
+    async fn has_outdated_reply(&self, asked: &Asked) -> Result<bool, EvalError> {
+        if self.place == Place::Anywhere && self.host.age_limit().is_none() {
+            // This node will do as well, and a long `map` saves a lookup for each input.
+            return Ok(false);
+        }
+        let (_, Ok(hit)) = self.find(asked).await? else { return Ok(false) };
+        let is_of_tools = |it: &Dependency| *it == Dependency::nested() || it.tool().is_some();
+        Ok(hit.question.fingerprints.keys().all(is_of_tools)
+            && !self.is_usable(&hit, asked).await?)
+    }
+
     /// As `shared_answer`, once a peer has computed the result or this node has a free job.
     pub(super) async fn placed_answer(&self, asked: &Asked) -> Result<Answered, NoAnswer> {
         let (host, session) = (&self.host, random_name()?);
         let mut request = asked.first.request.clone();
+        if Box::pin(self.has_outdated_reply(asked)).await? {
+            // The node would take it for a hit, and the tool would then run here.
+            request = request.answer_from(AnswerFrom::ComputedOnly);
+        }
         request.options.accept = self.host.accepted();
         if let Some(watcher) = &self.watcher {
             watcher.send_replace(Source::Node(session));

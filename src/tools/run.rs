@@ -413,13 +413,12 @@ impl Run {
     }
 
     fn audience(&self, tracked: &Tracked) -> Audience {
-        let Question { fingerprints, tools, .. } = &self.question;
-        let is_in_question =
-            tracked.all.iter().all(|(input, it)| fingerprints.get(input) == Some(it))
-                && tracked.tools.iter().all(|(name, it)| tools.get(name) == Some(it))
-                && !tracked.used.is_uncheckable;
-        let has_read = !tracked.all.is_empty() || !tracked.used.answers.is_empty();
-        if !is_in_question || tracked.has_unknown_inputs {
+        let known = &self.question.fingerprints;
+        let is_in_question = tracked.all.iter().all(|(input, it)| known.get(input) == Some(it));
+        // For a caller who comes later, the answer of a nested call may have expired or changed.
+        let has_asked = !tracked.used.answers.is_empty() || tracked.has_unknown_inputs;
+        let has_read = !tracked.all.is_empty();
+        if !is_in_question || has_asked {
             Audience::Nobody
         } else if tracked.is_volatile || !(self.records_without_dependencies || has_read) {
             Audience::ThisMachine

@@ -75,6 +75,15 @@ class Upstreams(Case):
             done = self.attempt("tape", "--file", self.tape, "true", module)
             self.assertIn(f"is taken from {app}/.env", done.stderr)
 
+    def test_a_default_in_a_test_does_not_concern_a_script(self) -> None:
+        del self.env["OPENAI_BASE_URL"]
+        (self.home / "tests").mkdir()
+        (self.home / "tests/a.py").write_text('lambda: getenv("OPENAI_BASE_URL", "http://a/v1")')
+        (self.home / "agent.py").touch()
+        for command, is_refused in [("agent.py", False), ("tests/a.py", True), ("-V", True)]:
+            done = self.attempt("tape", "--file", self.tape, "python3", command)
+            self.assertEqual("a.py has a default" in done.stderr, is_refused, command)
+
     def test_a_replay_without_the_variable_finds_azure_and_names_a_redacted_upstream(self) -> None:
         azure, path = "AZURE_OPENAI_ENDPOINT", f"/openai/deployments/d{CHAT}"
         self.upstream.script = [whole({"choices": []})] * 2

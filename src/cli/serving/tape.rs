@@ -16,9 +16,10 @@ use crate::cli::node_args::NodeArgs;
 use crate::cli::runtime::stop_signal;
 use crate::cli::{Failure, Format, exit, note, print_text, runtime};
 use crate::client::Host;
+use crate::error::EvalError;
 use crate::node::Node;
 use crate::serve::door::Purpose;
-use crate::serve::proxy::{Options, Setup};
+use crate::serve::proxy::{Options, Setup, is_test};
 use crate::serve::routes::Routes;
 use crate::tools::PLACEHOLDER_KEY;
 
@@ -70,7 +71,16 @@ impl Args {
             timeout: self.timeout.map(|timeout| timeout.as_secs_f64()),
             env: None,
             dirs: self.dirs(),
+            runs_no_tests: self.runs_a_script(),
         })
+    }
+
+    /// Whether the command is an interpreter with a script that is no test.
+    fn runs_a_script(&self) -> bool {
+        let [program, script, ..] = &self.command[..] else { return false };
+        let program = Path::new(program).file_name().unwrap_or_default().to_string_lossy();
+        let is_interpreter = program.starts_with("python") || program == "node";
+        is_interpreter && Path::new(script).is_file() && !is_test(Path::new(script))
     }
 
     /// Where the command may look for `.env` files: here, and beside the files and modules that it
@@ -172,8 +182,11 @@ async fn print_variables(args: &Args) -> Result<u8, Failure> {
 async fn host_for_tape(tape: &Path) -> Result<Host, Failure> {
     let host = Host::from(Node::builder().start()?);
     let checked = host.tape(tape).check_tape().await;
-    checked.map_err(|error| Failure::new(exit::INPUT, error.to_string(), None))?;
-    Ok(host)
+    match checked {
+        Ok(()) => Ok(host),
+        Err(EvalError::Failed(why)) => Err(Failure::new(exit::INPUT, why, None)),
+        Err(other) => Err(other.into()),
+    }
 }
 
 async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> {

@@ -38,6 +38,7 @@ use self::echo::Echo;
 use self::key::{CALL_HEADER, Endpoint, Key};
 use self::options::Diversion;
 pub(crate) use self::options::Options;
+pub(crate) use self::project::is_test;
 use self::provider::Provider;
 use self::recording::Outgoing;
 use self::refusal::Refusal;

@@ -19,6 +19,9 @@ pub(crate) struct Options {
     pub(crate) env: Option<BTreeMap<String, String>>,
     /// Where the program may look for `.env` files.
     pub(crate) dirs: Vec<PathBuf>,
+    /// Whether the program is known not to load the project's tests.
+    #[serde(skip)]
+    pub(crate) runs_no_tests: bool,
 }
 
 /// The body of `POST /proxy/divert`: base URLs of runs.

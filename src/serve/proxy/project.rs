@@ -36,6 +36,12 @@ pub(super) fn files(dirs: &[PathBuf]) -> Vec<PathBuf> {
     files
 }
 
+/// Whether a path is named as those of tests are.
+pub(crate) fn is_test(path: &Path) -> bool {
+    let is_test_word = |word: &str| ["test", "tests", "conftest", "spec"].contains(&word);
+    path.to_string_lossy().split(['/', '\\', '.', '_', '-']).any(is_test_word)
+}
+
 /// The text of a regular file that is not too large.
 pub(super) fn read(file: &Path) -> String {
     // `.env` may also be a virtual environment, or a pipe of a password manager.

@@ -3,6 +3,8 @@
 //! Invariant: a request goes to the server that the program would have used without the proxy. If
 //! that cannot be told, it goes nowhere.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 
 use super::dotenv::{Dotenv, Found};
@@ -40,8 +42,15 @@ impl Setup {
             return Err("`dirs` must be absolute paths".to_owned());
         }
         let session = Session::new(&options)?;
-        let files = project::files(&options.dirs);
+        let mut files = project::files(&options.dirs);
         let dotenv = Dotenv::read(&options.dirs, &files);
+        if options.runs_no_tests {
+            let is_test = |file: &Path| {
+                let mut below = options.dirs.iter().filter_map(|dir| file.strip_prefix(dir).ok());
+                below.all(project::is_test)
+            };
+            files.retain(|file| !is_test(file));
+        }
         let fallbacks = match options.policy.as_deref() {
             // No request leaves the machine.
             Some("replay") => Vec::new(),

@@ -22,7 +22,7 @@ use crate::memo::fingerprint::of_variable;
 use crate::record::RootKind;
 use crate::tools::call::command;
 use crate::tools::miss::label;
-use crate::tools::nested::{DefinitionsByName, has_unchecked_calls};
+use crate::tools::nested::{DefinitionsByName, Outer, has_unchecked_calls};
 use crate::tools::tape::{Entry, nearest};
 use crate::tools::workspace::elsewhere;
 use crate::tools::{Nearest, Tool};
@@ -38,6 +38,14 @@ const MAX_DEPTH: usize = 48;
 pub(super) struct Match {
     pub(super) entry: Arc<Entry>,
     pub(super) tools: DefinitionsByName,
+}
+
+impl Match {
+    /// Whether another copy of the tool has recorded it, and may have captured other inner tools.
+    pub(super) fn is_of_other_copy(&self, outer: &Outer<'_>) -> bool {
+        let has_choice = self.tools.values().any(|definitions| definitions.is_ambiguous(outer));
+        has_choice && self.entry.recorded_by != Some(outer.copy)
+    }
 }
 
 /// What a tape has for a call.

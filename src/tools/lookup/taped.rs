@@ -11,12 +11,15 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::tools::encoding::Encoded;
-use crate::tools::nested::has_unchecked_calls;
+use crate::tools::nested::{Outer, has_unchecked_calls};
 use crate::tools::question::Answered;
 use crate::tools::run::Run;
 use crate::tools::tape::{Entry, Heading, Tape, nearest};
 use crate::tools::variants::outer;
-use crate::tools::{Miss, NoAnswer, Tool};
+use crate::tools::{Miss, Nearest, NoAnswer, Tool};
+
+const COPIES_DISAGREE: &str = "which of several tools with one name it asks (give them different \
+    names, or its copies different keys, and record a new tape)";
 
 impl Host {
     /// Fails if there is a tape that cannot be read.
@@ -105,6 +108,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             return Ok((entry.reply.clone(), Origin::Disk, Some(question)));
         }
         if !plan.runs {
+            if let Some(Match { entry, .. }) = found.matches.first().filter(|_| reads) {
+                let arguments = nearest::excerpt(&entry.heading.arguments);
+                let differs = vec![COPIES_DISAGREE.to_owned()];
+                return Err(Miss::RootsDiffer(Nearest { id: entry.id, arguments, differs }).into());
+            }
             if let Some(nearest) = found.nearest {
                 return Err(Miss::RootsDiffer(nearest).into());
             }
@@ -116,6 +124,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
         let run = Run::new(self, asked.first.clone(), &asked.arguments, None);
         let (reply, question) = if records {
+            let outer = self.as_outer()?;
+            // Those of other copies stay, so that a replay sees whether the copies disagree.
+            found.matches.retain(|it| !it.is_of_other_copy(&outer));
             run.on_tape(tape, self.heading(&asked)?, found.ids(), turn).await?
         } else {
             run.alone(false).await?
@@ -130,13 +141,21 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         found: &'a Found,
         asked: &Asked,
     ) -> Result<Option<&'a Match>, EvalError> {
-        let outer = outer(&self.host, &self.workspace, &self.catalog, self.checked_identity()?)?;
-        let is_checked = |Match { entry, tools }: &Match| {
-            let has_choice = tools.values().any(|definitions| definitions.is_ambiguous(&outer));
-            !has_unchecked_calls(entry.inputs.keys())
-                && (!has_choice || entry.recorded_by == Some(outer.copy))
-        };
-        Ok(found.matches.first().filter(|first| !asked.may_run || is_checked(first)))
+        let outer = self.as_outer()?;
+        let (of_others, own): (Vec<_>, Vec<_>) =
+            found.matches.iter().partition(|it| it.is_of_other_copy(&outer));
+        if let Some(first) = own.first() {
+            let is_checked = !has_unchecked_calls(first.entry.inputs.keys());
+            return Ok((is_checked || !asked.may_run).then_some(first));
+        }
+        // If copies with a choice have disagreed, it cannot be told which of them this one is.
+        let answer = |it: &Match| it.entry.reply.answer();
+        let do_agree = of_others.windows(2).all(|it| answer(it[0]) == answer(it[1]));
+        Ok(of_others.first().copied().filter(|_| do_agree && !asked.may_run))
+    }
+
+    fn as_outer(&self) -> Result<Outer<'_>, EvalError> {
+        outer(&self.host, &self.workspace, &self.catalog, self.checked_identity()?)
     }
 
     /// Removes the entries that fit the call. Returns whether there were any.

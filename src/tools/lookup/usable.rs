@@ -34,7 +34,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         self.class == Class::Observed
     }
 
-    pub(super) async fn is_usable(&self, hit: &Hit, asked: &Asked) -> Result<bool, EvalError> {
+    pub(in crate::tools) async fn is_usable(
+        &self,
+        hit: &Hit,
+        asked: &Asked,
+    ) -> Result<bool, EvalError> {
         Ok(self.judge(hit, asked).await? == Verdict::Usable)
     }
 

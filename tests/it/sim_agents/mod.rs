@@ -6,6 +6,7 @@ mod generated;
 mod node_logic;
 mod paid;
 mod planted;
+mod replaced;
 #[cfg(feature = "wasm")]
 mod wasm;
 

@@ -83,3 +83,36 @@ async fn a_tool_with_inputs_keeps_its_items_and_cannot_emit_one_that_is_too_larg
         );
     }
 }
+
+#[tokio::test]
+async fn items_that_follow_a_nested_answer_reach_no_later_caller() {
+    let (node, permits) = (Host::from(builder().start().unwrap()), Arc::new(Semaphore::new(1)));
+    let prices = Arc::new(std::sync::atomic::AtomicU32::new(1));
+    let price = node.tool("price", 1, move |_: Call, (): ()| {
+        let price = prices.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+        std::future::ready(Ok::<_, ToolError>(price))
+    });
+    let price = price.key(&()).observed();
+    let (inner, gate) = (price.clone(), Arc::clone(&permits));
+    let report = node.tool("report", 1, move |call: Call, (): ()| {
+        let (inner, gate) = (inner.clone(), Arc::clone(&gate));
+        async move {
+            call.emit(&call.ask(&inner, &()).await?.value)?;
+            gate.acquire().await?.forget();
+            Ok::<_, ToolError>(())
+        }
+    });
+    let report = report.key(&());
+    report.call(&()).await.unwrap();
+    price.refresh(&()).await.unwrap();
+    let mut first = report.stream::<u32>(&());
+    assert_eq!(next(&mut first).await, Event::Chunk(2));
+    price.refresh(&()).await.unwrap();
+    let let_both_end = async {
+        // The later caller has time to join. On a slow machine the test only proves less.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        permits.add_permits(2);
+    };
+    let (later, _, ()) = tokio::join!(rest(report.stream::<u32>(&())), rest(first), let_both_end);
+    assert_eq!((later.chunks, later.diagnostics), (vec![3], vec![]));
+}

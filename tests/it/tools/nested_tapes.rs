@@ -114,3 +114,20 @@ async fn a_hit_does_not_wait_for_a_run_in_another_directory() {
         origin = meanwhile => assert_eq!(origin, Origin::Disk),
     }
 }
+
+#[tokio::test]
+async fn copies_that_have_asked_different_tools_of_one_name_are_not_replayed() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let copies = || {
+        let taped = |size| outer(&node, model(&node, 1, size)).tape(top.path().join("tape"));
+        ["small", "large"].map(taped)
+    };
+    let [small, large] = copies();
+    for _ in 0..2 {
+        assert_eq!([value(&small).await, value(&large).await], ["small 1", "large 1"]);
+    }
+    assert_ne!(origin(&small).await, Origin::Computed, "the other copy has left its entry");
+    for copy in copies() {
+        assert!(miss(&copy).await.contains("which of several tools with one name"));
+    }
+}

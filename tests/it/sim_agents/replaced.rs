@@ -1,0 +1,82 @@
+//! An observation that was replaced, or has expired, does not come back.
+
+use std::time::Duration;
+
+use evalmesh::placement::Place;
+use evalmesh::request::Accept;
+use evalmesh::sim::{self, Fleet};
+use evalmesh::{Call, Host, Tool, ToolError};
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+/// Gives `now` if it runs.
+fn price(node: &Host, now: u32) -> Tool<(), u32, ToolError> {
+    let read = move |_: Call, (): ()| std::future::ready(Ok(now));
+    node.tool("price", 1, read).observed().key(&())
+}
+
+async fn call(fleet: &Fleet, index: usize, now: u32) -> u32 {
+    let call = move |node: Host| async move { price(&node, now).call(&()).await };
+    fleet.spawn(index, call).join().await.expect("an answer").value
+}
+
+/// Node 1, which is no administrator, replaces the price with 2 and retracts that at once.
+async fn refresh_and_forget(fleet: &Fleet) {
+    let agent = fleet.spawn(1, async |node: Host| {
+        price(&node, 2).refresh(&()).await.expect("an answer");
+        assert!(price(&node, 2).forget(&()).await.expect("a node"));
+    });
+    agent.join().await;
+}
+
+#[test]
+fn forgetting_a_refreshed_answer_does_not_revive_the_one_before() {
+    for is_away in [false, true] {
+        sim::fleet(4).seeds(2).run(async |fleet| {
+            assert_eq!([call(&fleet, 2, 1).await, call(&fleet, 3, 9).await], [1, 1]);
+            if is_away {
+                fleet.partition(&[0, 1], &[2, 3]);
+            }
+            refresh_and_forget(&fleet).await;
+            fleet.heal();
+            fleet.sleep(MINUTE).await;
+            for index in [3, 2, 1, 0] {
+                assert_eq!(call(&fleet, index, 3).await, 3, "node {index}");
+            }
+            assert_eq!(fleet.evaluations("price"), 3);
+        });
+    }
+}
+
+#[test]
+fn a_node_keeps_its_answer_if_it_would_not_have_used_the_retracted_one() {
+    let own = || "own".parse::<Accept>().unwrap();
+    let test = sim::fleet(3).seeds(2);
+    let test =
+        test.configure(move |index, node| if index == 2 { node.accept(own()) } else { node });
+    test.run(async |fleet| {
+        call(&fleet, 2, 1).await;
+        refresh_and_forget(&fleet).await;
+        fleet.sleep(MINUTE).await;
+        assert_eq!(call(&fleet, 2, 3).await, 1);
+    });
+}
+
+#[test]
+fn an_expired_answer_is_computed_again_in_its_place() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        fleet.spawn(1, async |node: Host| {
+            let _offered = price(&node, 1).max_age(MINUTE).offer().await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        let worker = fleet.spawn(1, async |node: Host| node.id().await.unwrap()).join().await;
+        for payments in 1..=2 {
+            fleet.sleep(2 * MINUTE).await;
+            let placed = fleet.spawn(0, move |node: Host| async move {
+                price(&node, 0).max_age(MINUTE).place(Place::Node(worker)).call(&()).await
+            });
+            assert_eq!(placed.join().await.unwrap().value, 1);
+            assert_eq!(fleet.evaluations("price"), payments);
+        }
+    });
+}
