@@ -429,7 +429,7 @@ async fn replay(
             declined: None,
             output_error: None,
             parts: Tally::default(),
-            tool_variables: manifest.tool_variables.clone(),
+            tool_variables: manifest.tools.variables.clone(),
         }));
     }
     cache.find_all_states().await?;

@@ -37,6 +37,7 @@ use std::path::{Path, PathBuf};
 
 use foldhash::fast::RandomState;
 
+pub(super) use self::adopt::OfTools;
 use self::built_caches::BuiltCaches;
 use self::compilers::{Compilers, Hidden};
 use self::cost::{Cost, Stopwatch};
@@ -142,6 +143,8 @@ pub(super) struct Watcher<'a> {
     executed: FastSet<PathBuf>,
     /// The patterns of the variables that the tools in its cached parts read.
     tool_variables: BTreeSet<String>,
+    /// The files that tell later runs how its cached parts have ended.
+    last_run_files: BTreeSet<PathBuf>,
     stopwatch: Stopwatch,
     /// Whether it followed a symlink to an absolute path in the workspace, or a path such as
     /// `../app` back into it. In a copy of the workspace, these still lead to the original.
@@ -406,6 +409,7 @@ impl<'a> Watcher<'a> {
             builds_outside_checks: false,
             executed: FastSet::default(),
             tool_variables: BTreeSet::new(),
+            last_run_files: BTreeSet::new(),
             stopwatch: Stopwatch::start(),
             enters_workspace_by_name: false,
             non_symlinks: FastSet::default(),

@@ -222,12 +222,14 @@ impl<'a, 'w> Parts<'a, 'w> {
     ) -> Result<Order, Unreplayable> {
         let unwritable = |error: std::io::Error| Unreplayable::Unwritable(error.to_string());
         let plan = manifest.plan_with(question, &self.origins)?;
-        let staged = Manifest::stage(&used.reply, &plan, question).map_err(unwritable)?;
+        let last_run: Vec<_> = manifest.last_run_files(question).map(|(path, _)| path).collect();
+        // This comes first, or the temporary files of the replay would be in listings.
         self.each_watcher(|watcher| {
             watcher.adopt(&used.inputs);
             watcher.adopt_conditions(kind, used.inputs.keys());
-            watcher.adopt_tool_variables(&manifest.tool_variables);
+            watcher.adopt_tools(&manifest.tools, &last_run);
         });
+        let staged = Manifest::stage(&used.reply, &plan, question).map_err(unwritable)?;
         let order = match staged.apply(&mut |path, change| self.on_change(path, change)) {
             Ok(()) => Order::Print(manifest.finish(&used.reply, question).chunks(&question.dirs)),
             Err(error) if kind == PartKind::Compiler => return Err(unwritable(error)),

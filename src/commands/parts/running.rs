@@ -8,6 +8,7 @@ use crate::commands::key::input::Kind;
 use crate::commands::key::question::Question;
 use crate::commands::lookup::cache::State;
 use crate::commands::progress::Progress;
+use crate::commands::reasons::no_part::NoPart;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
 use crate::commands::watcher::Watcher;
@@ -107,6 +108,10 @@ impl Running {
             }
             if let Some(left) = observed.left.keys().find(|input| input.kind == Kind::Stamp) {
                 return Err(Unrecordable::UnrestorableChange(question.dirs.path(&left.name)));
+            }
+            // The command around it would take the restored files for ordinary ones.
+            if !question.is_implicit() && observed.restores_built_files() {
+                return Err(Unrecordable::NoPart(NoPart::NestedBuild));
             }
             let outputs = std::mem::take(&mut observed.outputs);
             let mut answer = Answer::new(question, code, &run, cost, output, observed)?;

@@ -24,6 +24,8 @@ pub(crate) enum NoPart {
     NoStandIn(NoStandIn),
     #[error("its arguments do not ask for a build that can be cached")]
     Arguments,
+    #[error("a build tool in it has made files of the project, so only its compilers are parts")]
+    NestedBuild,
     #[error("it failed")]
     Failed,
     #[error("it ends sooner than a lookup would")]
@@ -33,6 +35,6 @@ pub(crate) enum NoPart {
 impl NoPart {
     /// Whether this happens in ordinary builds, and leaves the user nothing to change.
     pub(crate) fn is_routine(&self) -> bool {
-        matches!(self, Self::Arguments | Self::Failed | Self::TooQuick)
+        matches!(self, Self::Arguments | Self::NestedBuild | Self::Failed | Self::TooQuick)
     }
 }

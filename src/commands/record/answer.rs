@@ -25,10 +25,9 @@ use crate::commands::key::question::Question;
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
-use crate::commands::watcher::Observed;
 use crate::commands::watcher::cost::Cost;
 use crate::commands::watcher::output::{Output, Piece, Printed};
-use crate::commands::watcher::terminal;
+use crate::commands::watcher::{Observed, OfTools, terminal};
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
@@ -68,8 +67,7 @@ pub(crate) struct Manifest {
     is_replayable: bool,
     /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
     ended_at: SystemTime,
-    /// The patterns of the variables that its tools read.
-    pub(crate) tool_variables: Vec<String>,
+    pub(crate) tools: OfTools,
 }
 
 /// Why a replay failed.
@@ -108,6 +106,7 @@ impl Answer {
         mentions.only_probed.iter().for_each(|path| reduce_to_type(&mut inputs, path, dirs));
         let mut for_replay = observed.left;
         for_replay.extend(mentions.for_replay);
+        let hidden = observed.hidden.keys().cloned().collect();
         // What a check builds for itself matters only if a replay restores it.
         if observed.builds_outside_checks || data.contains(&0) {
             for_replay.extend(observed.hidden);
@@ -146,7 +145,7 @@ impl Answer {
             parts: observed.parts,
             is_replayable: observed.always_runs.is_none(),
             ended_at: run.end,
-            tool_variables: observed.tool_variables,
+            tools: OfTools { variables: observed.tool_variables, hidden },
         };
         // This fails for a time before 1970.
         let manifest =
@@ -308,19 +307,25 @@ impl Manifest {
 
     /// Ends a replay whose files are restored. Returns what is to be printed.
     pub(crate) fn finish(&self, reply: &Reply, question: &Question) -> Printed {
-        let dirs = &question.dirs;
         // Such a file would describe another run than the last one. Without it, all tests run.
-        for (name, fingerprint) in &self.last_run_files {
-            let path = restore::path_in(&dirs.workspace, name);
-            let name_counts = |path: &PathBuf| question.project.profiles().describes_last_run(path);
-            if let Some(path) =
-                path.filter(|it| name_counts(it) && input::of_state(it) != *fingerprint)
-            {
+        for (path, fingerprint) in self.last_run_files(question) {
+            if input::of_state(&path) != fingerprint {
                 let _ = fs::remove_file(path);
             }
         }
         let streams = [reply.stdout.as_ref(), reply.stderr.as_ref()].map(bytes);
         Printed { streams, pieces: self.pieces.clone() }
+    }
+
+    /// The files that tell later runs how this one ended, with their fingerprints.
+    pub(crate) fn last_run_files(
+        &self,
+        question: &Question,
+    ) -> impl Iterator<Item = (PathBuf, Digest)> {
+        self.last_run_files.iter().filter_map(|(name, fingerprint)| {
+            let path = restore::path_in(&question.dirs.workspace, name)?;
+            question.project.profiles().describes_last_run(&path).then_some((path, *fingerprint))
+        })
     }
 
     /// The paths that a replay restores, relative to the workspace, with their fingerprints.

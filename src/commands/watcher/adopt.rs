@@ -1,6 +1,9 @@
 //! Takes over the inputs of a part, as if the current process had accessed them.
 
 use std::fs;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
 
 use super::Watcher;
 use crate::commands::config::part::PartKind;
@@ -13,6 +16,15 @@ use crate::commands::key::libraries;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::observe::{Access, EventSink};
 
+/// What follows from the tools that a command has started, for a command around it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OfTools {
+    /// The patterns of the variables that they read.
+    pub(crate) variables: Vec<String>,
+    /// What the outputs of compilers depend on, although no search of them may show it.
+    pub(in crate::commands) hidden: Vec<Input>,
+}
+
 impl<'a> Watcher<'a> {
     /// Takes the inputs that events would have shown.
     pub(in crate::commands) fn adopt(&mut self, inputs: &Inputs) {
@@ -22,6 +34,11 @@ impl<'a> Watcher<'a> {
                 Kind::State | Kind::Relocatable | Kind::LockFile => {
                     let is_file = fs::symlink_metadata(&path).is_ok_and(|it| it.is_file());
                     self.on_access(&path, if is_file { Access::Read } else { Access::ReadLink });
+                }
+                // It may have tried to open the file. After a mere `stat`, a compiler would be
+                // trusted not to mind that the command makes the file later.
+                Kind::Existence if input::is_absent(*fingerprint) => {
+                    self.on_access(&path, Access::Read);
                 }
                 Kind::Existence | Kind::Type | Kind::Stamp => {
                     self.on_access(&path, Access::LinkStat)
@@ -68,34 +85,44 @@ impl<'a> Watcher<'a> {
         kind: PartKind,
         inputs: impl Iterator<Item = &'i Input>,
     ) {
-        if matches!(kind, PartKind::Test | PartKind::Script) {
-            return;
-        }
+        let knows_sources = !matches!(kind, PartKind::Test | PartKind::Script);
         for input in inputs {
-            let name = String::from_utf8_lossy(&input.name);
-            if let Some(location) = input.as_location() {
-                self.hidden.locations.insert(location);
-                self.builds_outside_checks |= !self.is_in_check();
-            } else if input.kind == Kind::Variable && name == "PWD" {
-                self.hidden.has_spelling = true;
-            } else if input.kind == Kind::Variable && name != ALL_VARIABLES {
-                // All other variables are in the key.
-                if name == "PATH" || self.question.project.profiles().is_ambient(&name) {
-                    self.add_other_input(input.clone());
-                }
-            } else if let Some(paths) = input.as_order(&self.question.dirs) {
+            if let Some(paths) = input.as_order(&self.question.dirs) {
                 if !paths.iter().any(|path| self.is_own_change(path)) {
                     self.add_other_input(input.clone());
                 }
-            } else if input.kind == Kind::Machine && [HOST_NAME, KERNEL].contains(&&*name) {
-                self.add_other_input(input.clone());
+            } else if knows_sources {
+                self.adopt_condition(input);
             }
         }
     }
 
-    /// Notes the variables that the tools in a replayed part read.
-    pub(in crate::commands) fn adopt_tool_variables(&mut self, patterns: &[String]) {
-        self.tool_variables.extend(patterns.iter().cloned());
+    fn adopt_condition(&mut self, input: &Input) {
+        let name = String::from_utf8_lossy(&input.name);
+        if let Some(location) = input.as_location() {
+            self.hidden.locations.insert(location);
+            self.builds_outside_checks |= !self.is_in_check();
+        } else if input.kind == Kind::Variable && name == "PWD" {
+            self.hidden.has_spelling = true;
+        } else if input.kind == Kind::Variable && name == ALL_VARIABLES {
+            // It has run code of the project, such as a script in the place of a linker.
+            let unit = self.processes.unit();
+            self.processes.units[unit].runs_own_code = true;
+        } else if input.kind == Kind::Variable {
+            // All other variables are in the key.
+            if name == "PATH" || self.question.project.profiles().is_ambient(&name) {
+                self.add_other_input(input.clone());
+            }
+        } else if input.kind == Kind::Machine && [HOST_NAME, KERNEL].contains(&&*name) {
+            self.add_other_input(input.clone());
+        }
+    }
+
+    /// Takes what the programs within a replayed part would have shown by starting.
+    pub(in crate::commands) fn adopt_tools(&mut self, tools: &OfTools, last_run_files: &[PathBuf]) {
+        self.tool_variables.extend(tools.variables.iter().cloned());
+        tools.hidden.iter().for_each(|input| self.adopt_condition(input));
+        self.last_run_files.extend(last_run_files.iter().cloned());
     }
 
     /// The profiles of the current process's program.

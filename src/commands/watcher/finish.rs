@@ -31,7 +31,7 @@ use crate::commands::reasons::doubt::Doubt;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::output::Output;
 use crate::commands::workspace::git;
-use crate::commands::workspace::origins::Generated;
+use crate::commands::workspace::origins::{Generated, Origin};
 use crate::commands::workspace::rules::PathKind;
 use crate::id::ContentId;
 
@@ -81,6 +81,18 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) always_runs: Option<String>,
     /// The ids of the answers of its parts.
     pub(in crate::commands) parts: Vec<ContentId>,
+}
+
+impl Observed {
+    /// Whether a replay restores a file that a build tool has made.
+    pub(in crate::commands) fn restores_built_files(&self) -> bool {
+        let restored: HashSet<_> = self.changes.iter().map(|change| &change.path).collect();
+        let is_built = |origin: &Origin| matches!(origin, Origin::Built(_));
+        self.generated
+            .files
+            .iter()
+            .any(|(path, origin)| is_built(origin) && restored.contains(path))
+    }
 }
 
 impl Watcher<'_> {
@@ -165,7 +177,7 @@ impl Watcher<'_> {
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),
             changes,
-            last_run_files: last_run.cloned().collect(),
+            last_run_files: last_run.chain(&self.last_run_files).cloned().collect(),
             generated: self.generated(written, &listings),
             always_runs: self.processes.always_runs.take().or(hidden.clock_word),
             parts: Vec::new(),

@@ -4,6 +4,7 @@ Many projects print a file called `title`. Changing it makes the whole command m
 test sees what its parts do.
 """
 
+from .adopted import Adopted
 from .directories import Directories
 from .flags import Flags
 from .hosts import Hosts
@@ -20,6 +21,6 @@ from .warm import WarmBuilds
 from .writers import Writers
 
 __all__ = [
-    "Directories", "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes", "Runners",
-    "Sources", "Target", "Times", "Variables", "WarmBuilds", "Writers",
+    "Adopted", "Directories", "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes",
+    "Runners", "Sources", "Target", "Times", "Variables", "WarmBuilds", "Writers",
 ]

@@ -1,0 +1,81 @@
+"""A command learns as much from a part that hits as from one that runs."""
+
+from .support import RUST_DELAY, Case, crate, needs, sh
+
+QUIET_CARGO = "[profile.dev]\nincremental = false\n"
+
+
+class Adopted(Case):
+    def hit_parts(self, command, clean, **variables):
+        """Runs the command twice, so that its answer is the one made from cached parts."""
+        self.passes(command, **variables)
+        self.prepare(clean)
+        self.retitle()
+        self.assertGreater(self.passes(command, **variables).cached_parts, 0)
+
+    @needs("cc", "x86-64")
+    def test_a_header_is_missing_and_then_made(self):
+        self.checkout({
+            "a.c": '#if __has_include("made.h")\nint main() { return 2; }\n'
+                   "#else\nint main() {}\n#endif\n",
+            "job": sh("cat title", "cc a.c -o a && ./a && echo > made.h"),
+        })
+        self.hit_parts("./job", "rm a made.h")
+        self.assert_fails_as_bare("./job")
+
+    @needs("cargo", "cc", "x86-64")
+    def test_the_linker_is_a_script_that_reads_a_variable(self):
+        self.checkout(crate({
+            ".cargo/config.toml": '[target.x86_64-unknown-linux-gnu]\nlinker = "./link-gcc"\n',
+            "link-gcc": sh('exec cc "$@" "$APP_LIB"'),
+            "src/lib.rs": 'extern "C" { fn v() -> i32; }\n'
+                          "#[test] fn t() { assert_eq!(unsafe { v() }, 1) }\n",
+        }, QUIET_CARGO))
+        for value in "12":
+            self.prepare(f"echo 'int v(void) {{ return {value}; }}' | cc -xc -c - -o v{value}.o")
+        self.hit_parts("cargo test -q --no-run", "rm -r target", APP_LIB="v1.o")
+        self.observed("cargo test -q", APP_LIB="v2.o")
+        self.prepare("rm -r target")
+        self.assert_fails_as_bare("cargo test -q", APP_LIB="v2.o")
+
+    @needs("cargo", "cc", "x86-64")
+    def test_a_test_compiles_an_object_that_has_the_path(self):
+        compiles = 'std::process::Command::new("cc").args(["-flto", "-c", "f.c"]).status()'
+        files = crate({
+            "f.c": "int f(void) { return 1; }\n",
+            "src/lib.rs": f"#[test] fn t() {{ {RUST_DELAY} {compiles}.unwrap(); }}\n",
+        })
+        edit = "echo '# edited' >> Cargo.toml"
+        self.checkout(files)
+        self.hit_parts("cargo test -q", f"rm f.o && {edit}")
+        self.checkout(files, "second")
+        self.prepare(edit)
+        self.assertFalse(self.passes("cargo test -q").is_replayed)
+
+    @needs("make")
+    def test_a_nested_make_has_made_a_file_that_becomes_outdated(self):
+        self.checkout({
+            "in": "1\n",
+            "Makefile": "O = out\n$(O): in\n\tcp in $@\ntest: $(O)\n\tgrep -q . in; grep 1 $(O)\n",
+            "job": sh("cat title", "$RUN make -s"),
+        })
+        for _ in range(2):
+            self.prepare("rm -f out")
+            self.retitle()
+            self.passes("./job")
+        self.prepare("echo 2 > in && touch -d '1 hour ago' in")
+        self.passes("make -s test")
+        self.assertNotEqual(self.shell('"$EVALMESH" ran make -s test').status, 0)
+
+    @needs("ctest")
+    def test_a_nested_ctest_has_a_log_of_its_last_run(self):
+        self.checkout({
+            "CTestTestfile.cmake": "add_test(t sh t.sh)\n",
+            "t.sh": "true\n",
+            "job": sh("cat title", "$RUN ctest -Q"),
+        })
+        self.passes("ctest -Q")
+        self.hit_parts("./job", "true")
+        self.prepare("echo 'echo BROKEN; false' > t.sh; ! ctest -Q; echo true > t.sh")
+        self.passes("./job")
+        self.prepare("! grep -rq BROKEN Testing")
