@@ -60,11 +60,11 @@ impl Cassette {
         self.inner.retractions.any(id, |_| true)
     }
 
-    /// Whether this node retracted the record's answer as an administrator, and a member has
-    /// computed it again since. All other nodes accept such a record, so this one does too.
+    /// Whether this node has signed the retraction of the record's answer, and a member has computed
+    /// it again since. All other nodes accept such a record, so this one does too.
     pub(super) fn is_reinstated(&self, record: &Record) -> bool {
         let me = self.inner.ledger.node();
-        let is_own = |it: &Retraction| it.by == me && it.of_anybody && it.answer == record.answer();
+        let is_own = |it: &Retraction| it.by == me && it.answer == record.answer();
         self.inner.retractions.any(record.request, is_own)
             && (self.inner.index.latest_timestamp(&record.request))
                 .is_ok_and(|latest| record.observed_at > latest)
@@ -98,6 +98,22 @@ impl Cassette {
             newest.observed_at.max(now)
         };
         Ok(Some(Retraction::sign(signer, (id, answer), until, of_anybody)))
+    }
+
+    /// Signs the retraction of all observations before this node's latest one, if it is a member.
+    pub(crate) fn sign_replacement(
+        &self,
+        signer: &dyn Signer,
+        id: ContentId,
+    ) -> Result<Option<Retraction>, CassetteError> {
+        let me = signer.node();
+        if !self.trust().is_some_and(|trust| trust.members.is_member(me)) {
+            return Ok(None);
+        }
+        let mut records = self.records_of(id)?;
+        records.retain(|it| it.producer == me && it.class == Class::Observed && !it.stays_local());
+        let until = records.iter().map(|it| it.observed_at.saturating_sub(1)).max();
+        Ok(until.map(|until| Retraction::sign(signer, (id, Retraction::NO_ANSWER), until, false)))
     }
 
     /// Whether the ledger retracts a peer's answer to this question that other nodes still use.
@@ -165,7 +181,8 @@ impl Cassette {
         let mut stored = StoredRetractions { summary, ..StoredRetractions::default() };
         for retraction in new {
             stored.questions.push(retraction.id);
-            if retraction.concerns(self.inner.ledger.node()) {
+            let names_answer = retraction.answer != Retraction::NO_ANSWER;
+            if names_answer && retraction.concerns(self.inner.ledger.node()) {
                 stored.own.push((retraction.id, retraction.answer));
             }
         }

@@ -12,10 +12,11 @@ mod ages;
 mod counting;
 mod node_methods;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -152,6 +153,18 @@ async fn connect_or_start(
     }
 }
 
+/// The tools that this process has defined through any handle of a directory. The first handle
+/// brings them as `new`.
+fn shared_definitions(directory: &Path, new: Arc<Statics>) -> Arc<Statics> {
+    static ALL: Mutex<BTreeMap<PathBuf, Weak<Statics>>> = Mutex::new(BTreeMap::new());
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
+    all.retain(|_, definitions| definitions.strong_count() > 0);
+    let shared = all.get(&directory).and_then(Weak::upgrade).unwrap_or(new);
+    all.insert(directory, Arc::downgrade(&shared));
+    shared
+}
+
 #[cfg(feature = "cli")]
 impl From<Arc<crate::node::control::Client>> for Host {
     /// The node of another process. When it has ended, calls fail.
@@ -174,7 +187,11 @@ impl Host {
         connection: Connection,
     ) -> Self {
         let costly_calls = connection.local().map(Node::costly_calls).unwrap_or_default();
-        let tool_definitions = connection.local().map(Node::tool_definitions).unwrap_or_default();
+        let mut tool_definitions =
+            connection.local().map(Node::tool_definitions).unwrap_or_default();
+        if let Some(directory) = &directory {
+            tool_definitions = shared_definitions(directory, tool_definitions);
+        }
         let node = Failover::new(runtime.clone(), connection, reconnect);
         let inner = Inner {
             runtime,

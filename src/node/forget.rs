@@ -24,6 +24,7 @@ use crate::cassette::{Cassette, CassetteError, Selection};
 use crate::error::EvalError;
 use crate::fabric::{ExtendedInput, Input};
 use crate::id::{ContentId, Digest};
+use crate::message::StoredRetractions;
 use crate::record::Record;
 use crate::request::Name;
 
@@ -125,6 +126,27 @@ impl Node {
         self.retract_selected(Forget::Answer(id), false).await
     }
 
+    /// Withdraws the observations that this node's latest one has replaced, in the whole fleet.
+    /// Members that are connected fetch the new one anyway, but those that are away would not.
+    pub(crate) async fn withdraw_replaced(&self, id: ContentId) -> Result<(), EvalError> {
+        if !self.is_in_fleet() {
+            return Ok(());
+        }
+        let node = self.clone();
+        let sign = move || {
+            let signed = node.cassette().sign_replacement(&node.inner.identity, id);
+            Ok(node.cassette().store_retractions(Vec::from_iter(signed.map_err(ledger_error)?)))
+        };
+        let (stored, saved) = self.run_blocking(sign).await?;
+        self.spread(stored).await?;
+        saved.map_err(ledger_error)
+    }
+
+    async fn spread(&self, retractions: StoredRetractions) -> Result<(), EvalError> {
+        let event = Event::Extended(ExtendedInput::OwnRetractions(retractions));
+        self.inner.events.send(event).await.map_err(|_| EvalError::Closed)
+    }
+
     async fn retract_selected(
         &self,
         what: Forget,
@@ -176,8 +198,7 @@ impl Node {
             Ok((answers, cassette.store_retractions(signed)))
         };
         let (signed, (stored, saved)) = self.run_blocking(sign).await?;
-        let event = Event::Extended(ExtendedInput::OwnRetractions(stored));
-        self.inner.events.send(event).await.map_err(|_| EvalError::Closed)?;
+        self.spread(stored).await?;
         Ok((signed, saved))
     }
 

@@ -28,7 +28,7 @@ use super::encoding::Encoded;
 use super::identity::{ASKS_AGAIN, Identity};
 use super::nested::DefinitionsByName;
 use super::question::{Answered, MAX_CHAIN_LEN, Question};
-use super::run::Run;
+use super::run::{Returned, Run};
 use super::tape::Tape;
 use super::variants::{self, outer};
 use super::{NoAnswer, Tool};
@@ -159,10 +159,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             } else {
                 Reason::Forced
             };
-            let replaced =
-                recorded.ok().filter(|old| old.would_hide(&question)).map(|old| old.key());
             let (reply, question) =
-                Run::new(self, question, &asked.arguments, replaced).alone(records).await?;
+                self.run_alone(&asked, question, recorded.ok(), records).await?;
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
         }
         .instrument(span)
@@ -176,6 +174,22 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             Err(NoAnswer::Missing(_)) => Ended::Failed(EvalError::Failed("a miss".to_owned())),
         });
         answered
+    }
+
+    /// Runs the tool for this caller only. If `records` is set, its reply replaces `old`.
+    async fn run_alone(
+        &self,
+        asked: &Asked,
+        question: Question,
+        old: Option<Hit>,
+        records: bool,
+    ) -> Result<Returned, EvalError> {
+        let replaced = old.as_ref().filter(|old| old.would_hide(&question)).map(Hit::key);
+        let run = Run::new(self, question, &asked.arguments, replaced);
+        match old {
+            Some(old) if records && self.is_paid() => run.refresh(old.answer.reply.answer()).await,
+            _ => run.alone(records).await,
+        }
     }
 
     /// Tells the node of a hit or a miss. `started` is in microseconds since 1970.

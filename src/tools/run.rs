@@ -48,6 +48,7 @@ use crate::evaluator::Evaluated;
 use crate::id::{ContentId, Digest};
 use crate::memo::Claim;
 use crate::memo::dependency::{Dependency, Fingerprints, RESULT_ENCODING};
+use crate::node::control::calls;
 use crate::node::{spawn, unix_micros};
 use crate::record::RootKind;
 use crate::reply::{Facts, Payload, Reply};
@@ -206,6 +207,22 @@ impl Run {
         self.spawn(async move |run| {
             let (reply, recording) = run.evaluate(records).await?;
             Ok((reply, run.record_unclaimed(recording).await))
+        })
+        .await
+    }
+
+    /// As [`Self::alone`], for an observation that takes the place of the answer `old`.
+    pub(super) async fn refresh(self, old: Digest) -> Result<Returned, EvalError> {
+        self.spawn(async move |run| {
+            let (reply, recording) = run.evaluate(true).await?;
+            let recorded = run.record_unclaimed(recording).await;
+            if let Some(full) = recorded.as_ref().filter(|_| reply.answer() != old) {
+                for id in BTreeSet::from([run.question.id, full.id]) {
+                    // If this fails, as on a node of 490660e6, connected members still follow.
+                    drop(run.host.call(calls::withdraw_replaced(id)).await);
+                }
+            }
+            Ok((reply, recorded))
         })
         .await
     }

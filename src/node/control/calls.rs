@@ -148,6 +148,10 @@ pub(crate) fn record(request: Request, evaluated: Evaluated) -> Typed<ContentId>
     typed!(Call::Record(Box::new((request, evaluated))), Response::Recorded(id) => id)
 }
 
+pub(crate) fn withdraw_replaced(id: ContentId) -> Typed<()> {
+    typed!(Call::WithdrawReplaced(id), Response::Done => ())
+}
+
 pub(crate) fn retract(id: ContentId, answer: Digest) -> Typed<()> {
     typed!(Call::Retract(id, answer), Response::Done => ())
 }

@@ -94,6 +94,10 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::GetOnTerms(id, accept, terms) => {
             Response::Answer(Box::new(node.get_on_terms(id, accept, terms).await?))
         }
+        Call::WithdrawReplaced(id) => {
+            node.withdraw_replaced(id).await?;
+            Response::Done
+        }
         Call::Holders(id) => Response::Holders(node.holders(id).await?),
         #[cfg(feature = "gpu")]
         Call::Devices => Response::Devices(Box::new(node.devices().await?)),

@@ -123,6 +123,8 @@ pub(crate) enum Call {
     Clients,
     /// As `Get`. Without an `Accept`, the node's own holds.
     GetOnTerms(ContentId, Option<Accept>, Terms),
+    /// Withdraws the observations that the node's latest one has replaced, in the whole fleet.
+    WithdrawReplaced(ContentId),
 }
 
 impl Call {
@@ -137,7 +139,7 @@ impl Call {
             | Self::RetractedHereOnly(_)
             | Self::Fleet(_)
             | Self::Activity(_) => 13,
-            Self::Clients | Self::GetOnTerms(..) => 14,
+            Self::Clients | Self::GetOnTerms(..) | Self::WithdrawReplaced(_) => 14,
             _ => OLDEST_VERSION,
         }
     }

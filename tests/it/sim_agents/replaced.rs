@@ -49,6 +49,37 @@ fn forgetting_a_refreshed_answer_does_not_revive_the_one_before() {
 }
 
 #[test]
+fn a_refresh_reaches_a_member_that_was_off_although_the_refresher_has_restarted() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        assert_eq!([call(&fleet, 1, 1).await, call(&fleet, 2, 9).await], [1, 1]);
+        fleet.sleep(MINUTE).await;
+        fleet.crash(2);
+        let refresh = async |node: Host| price(&node, 2).refresh(&()).await.unwrap().value;
+        fleet.spawn(1, refresh).join().await;
+        fleet.crash(1);
+        for index in [1, 2] {
+            fleet.sleep(MINUTE).await;
+            fleet.restart(index);
+        }
+        fleet.sleep(MINUTE).await;
+        assert_eq!(call(&fleet, 2, 9).await, 2);
+    });
+}
+
+#[test]
+fn a_member_that_has_forgotten_its_answer_takes_an_equal_new_one() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        call(&fleet, 2, 1).await;
+        fleet.spawn(2, async |node: Host| price(&node, 1).forget(&()).await.unwrap()).join().await;
+        for index in [1, 2] {
+            fleet.sleep(MINUTE).await;
+            call(&fleet, index, 1).await;
+        }
+        assert_eq!(fleet.evaluations("price"), 2);
+    });
+}
+
+#[test]
 fn a_node_keeps_its_answer_if_it_would_not_have_used_the_retracted_one() {
     let own = || "own".parse::<Accept>().unwrap();
     let test = sim::fleet(3).seeds(2);

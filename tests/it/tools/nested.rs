@@ -430,3 +430,18 @@ async fn an_inner_answer_of_another_type_is_not_cached_as_a_failure() {
     let miss = asks.lookup(&"file".to_owned()).await.unwrap_err();
     assert!(matches!(miss, evalmesh::ToolFailure::Missing(_)), "{miss}");
 }
+
+#[tokio::test]
+async fn two_handles_of_one_directory_know_each_others_tools() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = async || Node::open(directory.path()).await.unwrap();
+    let (one, other) = (open().await, open().await);
+    let inner = one.tool("inner", 1, async |_: Call, (): ()| Ok::<_, ToolError>(1)).pure();
+    let asks = other.tool("outer", 1, move |call: Call, (): ()| {
+        let inner = inner.clone();
+        async move { Ok::<_, ToolError>(call.ask(&inner, &()).await?.value) }
+    });
+    let asks = asks.key(&());
+    asks.call(&()).await.unwrap();
+    assert_ne!(asks.call(&()).await.unwrap().origin, Origin::Computed);
+}

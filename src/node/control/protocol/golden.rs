@@ -25,6 +25,7 @@ const ADDED: &[(&str, u8)] = &[
     ("Call::Clients", 14),
     ("Response::Clients", 14),
     ("Call::GetOnTerms", 14),
+    ("Call::WithdrawReplaced", 14),
     ("ToNode::EvalOnTerms", TERMS_VERSION),
 ];
 
