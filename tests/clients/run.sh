@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Lints and tests the clients for Python and Node, with pinned tools in target/clients. The same
-# eslint also checks the dashboard's scripts.
+# eslint also checks the dashboard's scripts, and the preload of `evalmesh tape`.
 #
 #   tests/clients/run.sh [install|lint|test]      only that part
 #
@@ -57,6 +57,7 @@ lint_python() {
 lint_node() {
     (cd clients/node && eslint src test)
     eslint --config tests/lint/dashboard.config.mjs src/serve/dashboard/page
+    eslint --config tests/lint/preload.config.mjs src/cli/serving/preload.cjs
 }
 
 isolated() {

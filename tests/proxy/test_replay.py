@@ -118,7 +118,8 @@ class Upstreams(Case):
         runs = []
         for policy, order in [("normal", 1), ("replay", -1)]:
             with self.run_of("--file", self.tape, "--policy", policy) as proxy:
-                replies = [post(proxy.env[it[0]] + it[1], it[2]) for it in calls[::order]][::order]
+                sent = (post(proxy.env[it[0]] + it[1], it[2], api_key=KEY) for it in calls[::order])
+                replies = list(sent)[::order]
             runs.append([(it.body, it.headers["content-type"].split(";")[0]) for it in replies])
         self.assertEqual(runs[0], runs[1])
         self.assertEqual([it.path for it in self.upstream.seen], [it[1] for it in calls])

@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::door;
+use super::{door, preload};
 use crate::cli::node_args::NodeArgs;
 use crate::cli::runtime::stop_signal;
 use crate::cli::{Failure, Format, exit, note, print_text, runtime};
@@ -25,6 +25,9 @@ use crate::tools::PLACEHOLDER_KEY;
 
 const TAPE_VARIABLE: &str = "EVALMESH_TAPE";
 const POLICY_VARIABLE: &str = "EVALMESH_TAPE_POLICY";
+/// The variables of API keys in the official SDKs, and their names in Vercel's AI SDK.
+const AI_SDK_KEYS: [(&str, &str); 2] =
+    [("AZURE_OPENAI_API_KEY", "AZURE_API_KEY"), ("GEMINI_API_KEY", "GOOGLE_GENERATIVE_AI_API_KEY")];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -206,9 +209,27 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
         .env("EVALMESH_API_URL", address.url())
         .env("EVALMESH_API_TOKEN", address.token(Purpose::Api))
         .envs(variables_for_tools(&options).chain(no_proxy()));
-    if !setup.session.applied_to(&host).may_run().await? {
+    let is_replay = !setup.session.applied_to(&host).may_run().await?;
+    if is_replay {
         let missing = setup.missing_keys(&host).await?;
+        let of_ai_sdk = AI_SDK_KEYS.into_iter().filter(|(official, name)| {
+            missing.contains(official) && std::env::var_os(name).is_none()
+        });
+        command.envs(of_ai_sdk.map(|(_, name)| (name, PLACEHOLDER_KEY)));
         command.envs(missing.into_iter().map(|name| (name, PLACEHOLDER_KEY)));
+    }
+    match preload::node_options() {
+        Ok(node_options) => {
+            let routes = setup.routes(&address.url(), &address.secret);
+            let routes = serde_json::json!({ "routes": routes, "replay": is_replay });
+            command.env("NODE_OPTIONS", node_options);
+            command.env(preload::ROUTES_VARIABLE, routes.to_string());
+        }
+        // Most commands do without it.
+        Err(error) => note!(
+            "evalmesh: cannot write the preload for Node ({error}), so SDKs that read no base URL \
+             bypass the proxy; set TMPDIR to a directory of your own"
+        ),
     }
     let mut routes = Routes::new(host.clone(), address.secret);
     routes.proxy.defaults = options;

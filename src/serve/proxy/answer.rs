@@ -79,7 +79,7 @@ pub(super) async fn answer(
     outgoing: Outgoing,
 ) -> Result<Response<Body>, Refusal> {
     let not_taped = Arc::default();
-    let exchange = Exchange {
+    let mut exchange = Exchange {
         host: host.reporting_to(Arc::clone(&not_taped)),
         model: key.model(),
         sample,
@@ -95,7 +95,11 @@ pub(super) async fn answer(
         .fold(Redaction::default(), |rules, secret| rules.secret_value(secret));
     let unsent = Arc::new(Mutex::new(Some((outgoing, sender))));
     let outline = exchange.host.tape_path().is_none().then(|| outline(&key));
-    let mut events = exchange.start(&key, outline.as_deref(), redaction, Arc::clone(&unsent));
+    let start = |exchange: &Exchange| {
+        exchange.start(&key, outline.as_deref(), redaction.clone(), Arc::clone(&unsent))
+    };
+    let may_fall_back = exchange.endpoint == Endpoint::Models && exchange.sample.is_counted();
+    let mut events = start(&exchange);
     loop {
         let event = tokio::select! {
             biased;
@@ -108,6 +112,13 @@ pub(super) async fn answer(
         match event {
             Some(Event::Chunk(item)) if take(&unsent).is_some() => {
                 return Ok(exchange.shared(item, events));
+            }
+            Some(Event::End(Err(ToolFailure::Missing(_))))
+                if may_fall_back && exchange.sample.number > 0 =>
+            {
+                // A list that is asked for more often than in the recording stays as it was last.
+                exchange.sample = Sample::fixed(exchange.sample.number - 1);
+                events = start(&exchange);
             }
             Some(Event::End(outcome)) => {
                 return match (own.try_recv(), outcome) {

@@ -95,13 +95,18 @@ fn read_file(file: &Path) -> Vec<Assignment> {
     assignments
 }
 
-/// The name and value in a line such as `export NAME = "value" # comment`.
+/// The name and value in a line such as `export NAME = "value" # comment`. The loaders of Node and
+/// Ruby also take `NAME: value`, and that of Python `'NAME'=value`.
 fn parse(line: &str) -> Option<(&str, &str)> {
-    let (name, value) = line.split_once('=')?;
-    let name = name.trim().trim_start_matches("export ").trim();
-    if name.starts_with('#') {
+    let (name, value) = line.split_once(['=', ':'])?;
+    let has_colon = line[name.len()..].starts_with(':');
+    if has_colon && !value.starts_with([' ', '\t']) {
         return None;
     }
+    let name = match name.split_whitespace().collect::<Vec<_>>()[..] {
+        [name] | ["export", name] if !name.starts_with('#') => name.trim_matches('\''),
+        _ => return None,
+    };
     let value = value.trim();
     let value = match value.chars().next() {
         Some(quote @ ('"' | '\'' | '`')) => value[1..].split(quote).next()?,

@@ -54,7 +54,7 @@ pub(super) enum Endpoint {
 impl Endpoint {
     /// The endpoint of a request to this path below the upstream.
     pub(super) fn at(provider: Provider, method: &Method, path: &str) -> Option<Self> {
-        // Azure and Ollama have the API of OpenAI below a prefix.
+        // The others have the API of OpenAI below a prefix.
         let of_openai = match provider {
             Provider::OpenAi => Some(path),
             Provider::Azure => {
@@ -63,15 +63,17 @@ impl Endpoint {
                 let deployed = deployed.and_then(|it| Some(&it[it.find('/')?..]));
                 deployed.or(path.strip_prefix("/v1")).or(Some(path))
             }
-            Provider::Ollama => path.strip_prefix("/v1"),
-            Provider::Anthropic | Provider::Gemini => None,
+            Provider::Anthropic | Provider::Ollama => path.strip_prefix("/v1"),
+            Provider::Gemini => path.strip_prefix("/v1beta/openai"),
         };
         if method == Method::GET {
             let unversioned = of_openai.or_else(|| Some(&path[path.get(1..)?.find('/')? + 1..]));
             let is_list = unversioned
                 .is_some_and(|it| it == "/models" || it.starts_with("/models/"))
                 || provider == Provider::Ollama && ["/api/tags", "/api/version"].contains(&path);
-            return is_list.then_some(Self::Models);
+            // Gemini has the state of long calls below their models.
+            let is_operation = path.split('/').any(|part| part == "operations");
+            return (is_list && !is_operation).then_some(Self::Models);
         }
         if method != Method::POST {
             return None;
@@ -82,7 +84,7 @@ impl Endpoint {
             (_, Some("/embeddings"), _) => Some(Self::Embeddings),
             (_, Some("/responses/input_tokens"), _)
             | (Provider::Anthropic, _, "/v1/messages/count_tokens") => Some(Self::TokenCount),
-            (Provider::Anthropic, _, "/v1/messages") => Some(Self::Messages),
+            (Provider::Anthropic | Provider::Ollama, _, "/v1/messages") => Some(Self::Messages),
             (Provider::Ollama, _, "/api/chat" | "/api/generate") => Some(Self::Ollama),
             (Provider::Ollama, _, "/api/embed" | "/api/embeddings") => Some(Self::Vectors),
             (Provider::Ollama, _, "/api/show") => Some(Self::Models),
@@ -96,7 +98,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether a model works for the answer. Other requests have no samples, and save nothing.
+    /// Whether a model works for the answer. Other requests save nothing.
     pub(super) fn calls_model(self) -> bool {
         !matches!(self, Self::TokenCount | Self::Models)
     }
@@ -180,6 +182,12 @@ pub(super) fn credentials(headers: &HeaderMap, query: &str) -> Vec<String> {
         word.len() >= if has_digit { MIN_CREDENTIAL_LEN } else { MIN_WORDS_LEN }
     };
     words.filter(is_secret).map(str::to_owned).collect()
+}
+
+/// Whether a path has the parameter that the clients for Azure add to each request.
+pub(super) fn has_api_version(path: &str) -> bool {
+    let query = path.split_once('?').unwrap_or_default().1;
+    query.split('&').any(|pair| pair.starts_with("api-version="))
 }
 
 pub(super) fn without_credentials(path: &str) -> String {

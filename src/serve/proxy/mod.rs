@@ -10,6 +10,7 @@
 
 mod answer;
 mod completion;
+mod context;
 mod dotenv;
 mod echo;
 mod key;
@@ -22,6 +23,7 @@ mod refusal;
 mod samples;
 mod session;
 mod setup;
+mod turns;
 mod upstream;
 
 use std::collections::VecDeque;
@@ -45,6 +47,7 @@ use self::refusal::Refusal;
 use self::samples::{Sample, Samples};
 use self::session::{Session, UNKNOWN_UPSTREAM};
 pub(crate) use self::setup::Setup;
+use self::turns::Turns;
 use self::upstream::Upload;
 use crate::client::policy::NotTaped;
 use crate::client::{Host, Policy, Redaction};
@@ -60,6 +63,8 @@ const CACHE_HEADER: &str = "x-evalmesh-cache";
 const SAMPLE_HEADER: &str = "x-evalmesh-sample";
 /// In a request: makes the call even if it is recorded, unless the policy allows only replay.
 const REFRESH_HEADER: &str = "x-evalmesh-refresh";
+/// In a response of Gemini: where an upload goes on.
+const UPLOAD_HEADERS: [&str; 2] = ["x-goog-upload-url", "x-goog-upload-control-url"];
 /// The longest body of a request that could be recorded.
 const MAX_BODY_BYTES: usize = 64 * 1024 * 1024;
 /// A longer body is parsed on another thread.
@@ -79,6 +84,7 @@ pub(crate) struct Proxy {
     pub(crate) tally: Tally,
     /// By their numbers, or else by the segment of their URLs. The first was used last.
     runs: Mutex<VecDeque<(Vec<u8>, Run)>>,
+    turns: Turns,
 }
 
 /// The state of a session.
@@ -92,7 +98,14 @@ struct Run {
 
 impl Proxy {
     pub(crate) fn new(host: Host, secret: [u8; 32], tally: Tally) -> Self {
-        Self { host, secret, defaults: Options::default(), tally, runs: Mutex::default() }
+        Self {
+            host,
+            secret,
+            defaults: Options::default(),
+            tally,
+            runs: Mutex::default(),
+            turns: Turns::default(),
+        }
     }
 
     /// Answers a request whose path begins with [`PREFIX`].
@@ -134,8 +147,10 @@ impl Proxy {
         let run = diverted.map_or(run, |other| self.run("", &other));
         let path = provider.upstream_path(path);
         let target = uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let upstream = upstream_for(&run.host, provider, session.upstream(provider), &target).await;
-        let upstream = upstream.inspect_err(|_| self.tally.add(|counts| counts.misses += 1))?;
+        let destination = Destination::of(&run.host, &session, provider, target).await;
+        let Destination { provider, upstream, target } =
+            destination.inspect_err(|_| self.tally.add(|counts| counts.misses += 1))?;
+        let path = target.split('?').next().unwrap_or_default();
         let credentials = key::credentials(&head.headers, uri.query().unwrap_or_default());
         for credential in &credentials {
             // The program's tools may use the key too.
@@ -150,7 +165,14 @@ impl Proxy {
                 let when =
                     if other.is_some() { "recorded only on tapes" } else { "never recorded" };
                 let why = format!("{} {} is {when}", head.method, run.host.redact(path));
-                return self.bypass(&run, &session, head, Upload::Streamed(body), why).await;
+                let door = head.headers.get(header::HOST).and_then(|it| it.to_str().ok());
+                let base = door.map(|door| format!("http://{door}{PREFIX}{segment}/{name}"));
+                let mut response =
+                    self.bypass(&run, &session, head, Upload::Streamed(body), why).await?;
+                if let (Provider::Gemini, Some(base)) = (provider, base) {
+                    redirect_upload(response.headers_mut(), &upstream, &base);
+                }
+                return Ok(response);
             }
         };
         let body = http::read_body(body, MAX_BODY_BYTES).await?;
@@ -164,7 +186,9 @@ impl Proxy {
                 return self.bypass(&run, &session, head, Upload::Whole(body), why).await;
             }
         };
+        let turn = self.turns.wait(&head.headers).await;
         let sample = run.sample(endpoint, &key, &head.headers)?;
+        drop(turn);
         let host = run.host_for(&head.headers).await?;
         let echo = (endpoint == Endpoint::Responses).then(|| Arc::new(Echo::of(&body)));
         let (timeout, choices) = (session.timeout, key.choices());
@@ -287,7 +311,7 @@ impl Run {
                 let invalid = || Refusal::invalid(format!("{SAMPLE_HEADER} must be a number"));
                 Sample::fixed(number.ok_or_else(invalid)?)
             }
-            (None, Some(samples)) if endpoint.calls_model() => samples.take(key.digest),
+            (None, Some(samples)) if endpoint != Endpoint::TokenCount => samples.take(key.digest),
             (None, _) => Sample::fixed(0),
         })
     }
@@ -311,6 +335,21 @@ struct TapedRequest {
     is_of_tool: bool,
 }
 
+impl TapedRequest {
+    fn is_for_azure(&self) -> bool {
+        // With the name of some deployments, the whole path looks like a key.
+        self.path.starts_with("/openai/")
+            || self.path.starts_with("<secret>") && key::has_api_version(&self.path)
+    }
+
+    fn is_for_gemini(&self) -> bool {
+        // The method follows the name of the model, which may be redacted.
+        let path = self.path.split('?').next().unwrap_or_default();
+        path.starts_with("/v1beta/")
+            || Endpoint::at(Provider::Gemini, &Method::POST, path).is_some()
+    }
+}
+
 async fn taped_requests(host: &Host) -> Result<Vec<TapedRequest>, EvalError> {
     let read = |arguments: &Value| {
         let text = |name: &str| Some(arguments[name].as_str()?.to_owned());
@@ -318,6 +357,66 @@ async fn taped_requests(host: &Host) -> Result<Vec<TapedRequest>, EvalError> {
         Some(TapedRequest { upstream: text("upstream")?, path: text("path")?, is_of_tool })
     };
     host.taped_arguments(answer::TOOL_NAME, read).await
+}
+
+/// Where a request is sent.
+struct Destination {
+    provider: Provider,
+    upstream: String,
+    /// The path and the query below the upstream.
+    target: String,
+}
+
+impl Destination {
+    async fn of(
+        host: &Host,
+        session: &Session,
+        provider: Provider,
+        target: String,
+    ) -> Result<Self, Refusal> {
+        let configured = session.upstream(provider);
+        // Node's `AzureOpenAI` takes `OPENAI_BASE_URL`, and its key must not reach another server.
+        let is_astray = provider == Provider::OpenAi
+            && key::has_api_version(&target)
+            && (session.azure.is_some() || Some(configured) == provider.default_upstream());
+        if is_astray {
+            let azure = session.azure.as_deref().unwrap_or(UNKNOWN_UPSTREAM);
+            let failed = |error| Refusal::tape(&error);
+            let may_run = host.may_run().await.map_err(failed)?;
+            if may_run && azure == UNKNOWN_UPSTREAM {
+                return Err(Refusal::invalid(
+                    "this request has an `api-version`, and so is meant for Azure; set \
+                     AZURE_OPENAI_ENDPOINT in the environment",
+                ));
+            }
+            // The recording may have had a resource in `OPENAI_BASE_URL`, which CI lacks.
+            let path = host.redact(&key::without_credentials(&target));
+            let is_taped_so = |it: &TapedRequest| {
+                it.path == path && (!it.is_for_azure() || it.upstream.ends_with("/openai"))
+            };
+            if may_run || !taped_requests(host).await.map_err(failed)?.iter().any(is_taped_so) {
+                let (provider, target) = (Provider::Azure, format!("/openai{target}"));
+                let upstream = upstream_for(host, provider, azure, &target).await?;
+                return Ok(Self { provider, upstream, target });
+            }
+        }
+        let upstream = upstream_for(host, provider, configured, &target).await?;
+        Ok(Self { provider, upstream, target })
+    }
+}
+
+/// Leads the rest of an upload through the base URL `base`. The SDK for Node gives the URL the
+/// origin of its base URL, and keeps the path.
+fn redirect_upload(headers: &mut HeaderMap, upstream: &str, base: &str) {
+    for name in UPLOAD_HEADERS {
+        let Some(url) = headers.get(name).and_then(|url| url.to_str().ok()) else { continue };
+        // A gateway may pass on the provider's URL.
+        let mut servers = [upstream].into_iter().chain(Provider::Gemini.default_upstream());
+        let path = servers.find_map(|it| url.strip_prefix(it)?.strip_prefix('/'));
+        if let Some(Ok(url)) = path.map(|path| HeaderValue::try_from(format!("{base}/{path}"))) {
+            headers.insert(name, url);
+        }
+    }
 }
 
 /// The upstream of a request. A replay that was told of none takes that of the recording, because

@@ -46,6 +46,15 @@ impl Options {
         self
     }
 
+    /// All variables of the program that are UTF-8.
+    pub(super) fn variables(&self) -> BTreeMap<String, String> {
+        self.env.clone().unwrap_or_else(|| {
+            let own = std::env::vars_os();
+            own.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+                .collect()
+        })
+    }
+
     pub(super) fn variable(&self, name: &str) -> Option<String> {
         let value = match &self.env {
             Some(env) => env.get(name).cloned(),

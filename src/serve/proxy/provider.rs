@@ -65,10 +65,12 @@ impl Provider {
 
     /// The path below the upstream. Libraries disagree on whether a base URL ends with `/v1`.
     pub(super) fn upstream_path(self, path: &str) -> &str {
+        let path = with_one_slash(path);
         match self {
-            Self::OpenAi => {
-                path.strip_prefix("/v1").filter(|it| it.starts_with('/')).unwrap_or(path)
-            }
+            Self::OpenAi => path
+                .strip_prefix("/v1")
+                .filter(|it| it.starts_with('/'))
+                .map_or(path, with_one_slash),
             Self::Anthropic if path == "/messages" => "/v1/messages",
             _ => path,
         }
@@ -88,6 +90,11 @@ impl Provider {
         }
         is_valid.then(|| url.to_owned())
     }
+}
+
+/// Some programs add a slash to a base URL that ends with one.
+fn with_one_slash(path: &str) -> &str {
+    if path.starts_with("//") { &path[1..] } else { path }
 }
 
 /// Ollama's clients also take `host`, `host:port` and `:port`.

@@ -18,8 +18,9 @@ use hyper::http::{request, response};
 use serde::{Deserialize, Serialize};
 
 use super::completion::{self, Meaning, Progress, Splitter, Tokens};
+use super::context;
 use super::echo::Echo;
-use super::key::Endpoint;
+use super::key::{self, Endpoint};
 use super::refusal::Refusal;
 use super::upstream::{self, Download, Upload};
 use crate::client::Redaction;
@@ -41,6 +42,9 @@ pub(super) struct Recorded {
     /// Of a lasting refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) status: Option<u16>,
+    /// Whether a client for Azure had a function for its tokens, and so takes no API key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) token_provider: bool,
 }
 
 /// The error of the tool. It says nothing, since the reason concerns only the own caller.
@@ -90,8 +94,15 @@ pub(super) async fn record(
 ) -> Result<Recorded, Unrecorded> {
     let Outgoing { endpoint, head, body, timeout, credentials, choices, is_taped, echo } = outgoing;
     let echo = echo.filter(|_| is_taped);
-    let mut recorder =
-        Recorder { endpoint, credentials, choices, echo, progress: Progress::default() };
+    let mut recorder = Recorder {
+        endpoint,
+        request: body.clone(),
+        credentials,
+        token_provider: has_token_provider(&head),
+        choices,
+        echo,
+        progress: Progress::default(),
+    };
     let sent = upstream::send(head, Upload::Whole(body), timeout).await;
     let is_accepted = sent.as_ref().is_ok_and(|(head, _)| head.status == StatusCode::OK);
     let (response, outcome) = match sent {
@@ -121,6 +132,13 @@ pub(super) async fn record(
     outcome.map_err(|_| Unrecorded)
 }
 
+/// Whether a request to Azure has a token that is not from a variable.
+fn has_token_provider(head: &request::Parts) -> bool {
+    key::has_api_version(&head.uri.to_string())
+        && !head.headers.contains_key("api-key")
+        && std::env::var_os("AZURE_OPENAI_AD_TOKEN").is_none()
+}
+
 fn because(why: &str) -> Outcome {
     Err(NotTaped::because(why))
 }
@@ -145,7 +163,9 @@ const NO_ANSWER: &str = "the response is no complete answer";
 
 struct Recorder {
     endpoint: Endpoint,
+    request: Bytes,
     credentials: Vec<String>,
+    token_provider: bool,
     choices: u64,
     /// Set if the repeated fields of the request are to be checked for secrets.
     echo: Option<Arc<Echo>>,
@@ -182,7 +202,13 @@ impl Recorder {
             return because(&with_status(status));
         }
         let status = (status != StatusCode::OK).then_some(status.as_u16());
-        Ok(Recorded { stream: false, body, tokens: self.progress.tokens, status })
+        Ok(Recorded {
+            stream: false,
+            body,
+            tokens: self.progress.tokens,
+            status,
+            token_provider: self.token_provider,
+        })
     }
 
     async fn stream(
@@ -240,7 +266,13 @@ impl Recorder {
         // A model spells a key over several events.
         self.progress.texts.texts().try_for_each(|text| self.check_credentials(&text))?;
         let (body, tokens) = (text.into_owned(), self.progress.tokens);
-        Ok(Some(Recorded { stream: true, body, tokens, status: None }))
+        Ok(Some(Recorded {
+            stream: true,
+            body,
+            tokens,
+            status: None,
+            token_provider: self.token_provider,
+        }))
     }
 
     /// A body or an event as it is recorded.
@@ -251,6 +283,9 @@ impl Recorder {
             None => text.into(),
         };
         self.check_credentials(&text)?;
+        if self.endpoint == Endpoint::Ollama {
+            context::check(&self.request, &text)?;
+        }
         Ok(text)
     }
 

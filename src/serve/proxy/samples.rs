@@ -50,6 +50,10 @@ impl Sample {
         Self { number, is_used: false, source: None }
     }
 
+    pub(super) fn is_counted(&self) -> bool {
+        self.source.is_some()
+    }
+
     pub(super) fn use_up(&mut self) {
         self.is_used = true;
     }

@@ -31,6 +31,10 @@ pub(crate) struct Session {
     /// A base URL of 490660e6 serves two providers. In new ones, both upstreams are the same.
     anthropic: String,
     pub(super) timeout: Duration,
+    /// Where requests for Azure go, if they come to this URL only because the proxy has set
+    /// `OPENAI_BASE_URL`. In a URL it follows the other fields, and older ones end before it.
+    #[serde(skip)]
+    pub(super) azure: Option<String>,
 }
 
 impl Session {
@@ -55,6 +59,7 @@ impl Session {
             upstream: UNKNOWN_UPSTREAM.to_owned(),
             anthropic: UNKNOWN_UPSTREAM.to_owned(),
             timeout,
+            azure: None,
         })
     }
 
@@ -75,7 +80,10 @@ impl Session {
     ) -> String {
         let session =
             Self { upstream: upstream.to_owned(), anthropic: upstream.to_owned(), ..self.clone() };
-        let bytes = postcard::to_stdvec(&session).expect("the path is UTF-8");
+        let mut bytes = postcard::to_stdvec(&session).expect("the path is UTF-8");
+        if let Some(azure) = &self.azure {
+            bytes.extend(postcard::to_stdvec(azure).expect("any text can be encoded"));
+        }
         let encoded = URL_SAFE_NO_PAD.encode(bytes);
         let token = Purpose::Proxy.token(&secret_for(&encoded, secret));
         let version = if provider == Provider::OpenAi { "/v1" } else { "" };
@@ -101,7 +109,9 @@ impl Session {
     }
 
     fn decode(encoded: &str) -> Option<Self> {
-        postcard::from_bytes(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()
+        let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+        let (session, rest) = postcard::take_from_bytes::<Self>(&bytes).ok()?;
+        Some(Self { azure: postcard::from_bytes(rest).ok(), ..session })
     }
 
     /// The same node, with this policy and tape.

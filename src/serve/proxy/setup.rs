@@ -7,10 +7,13 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use super::TapedRequest;
+use super::answer::TOOL_NAME;
 use super::dotenv::{Dotenv, Found};
 use super::options::Options;
 use super::project::{self, Fallback};
 use super::provider::Provider;
+use super::recording::Recorded;
 use super::session::{Session, UNKNOWN_UPSTREAM};
 use crate::client::{Host, Redaction};
 use crate::error::EvalError;
@@ -59,8 +62,8 @@ impl Setup {
         for assignment in &dotenv.assignments {
             Redaction::learn(&assignment.name, &assignment.value);
         }
-        for (name, value) in options.env.iter().flatten() {
-            Redaction::learn(name, value);
+        for (name, value) in options.variables() {
+            Redaction::learn(&name, &value);
         }
         let mut setup =
             Self { session, notes: Vec::new(), redirects: Vec::new(), options, dotenv, fallbacks };
@@ -155,7 +158,7 @@ impl Setup {
         let provider = Provider::Azure;
         if !may_run
             && self.redirects.iter().all(|it| it.provider != provider)
-            && super::taped_requests(&host).await?.iter().any(|it| it.path.starts_with("/openai/"))
+            && super::taped_requests(&host).await?.iter().any(TapedRequest::is_for_azure)
         {
             let upstream = UNKNOWN_UPSTREAM.to_owned();
             self.redirects.push(Redirect { variable: provider.variable(), provider, upstream });
@@ -183,9 +186,56 @@ impl Setup {
 
     /// The variables that lead the SDKs to the door at `url`, which has this secret.
     pub(crate) fn variables(&self, url: &str, secret: &[u8; 32]) -> Vec<(&'static str, String)> {
-        let with_url =
-            |it: &Redirect| (it.variable, self.session.url(it.provider, &it.upstream, url, secret));
+        let with_url = |it: &Redirect| {
+            let mut session = self.session.clone();
+            if it.variable == Provider::OpenAi.variable() {
+                session.azure = self.azure_behind_openai();
+            }
+            let slash = if self.ends_with_slash(it) { "/" } else { "" };
+            (it.variable, session.url(it.provider, &it.upstream, url, secret) + slash)
+        };
         self.redirects.iter().map(with_url).collect()
+    }
+
+    /// Node's `AzureOpenAI` prefers `OPENAI_BASE_URL` to its own variable. Unless the user has set
+    /// that, its requests are meant for this upstream.
+    fn azure_behind_openai(&self) -> Option<String> {
+        let (name, variable) = (Provider::OpenAi.name(), Provider::OpenAi.variable());
+        let is_named = self.options.upstreams.get(name).is_some_and(Option::is_some)
+            || self.options.variable(variable).is_some()
+            || !matches!(self.dotenv.find(variable), Found::Nothing);
+        if is_named {
+            return None;
+        }
+        let azure = self.redirects.iter().find(|it| it.variable == Provider::Azure.variable());
+        Some(azure.map_or(UNKNOWN_UPSTREAM, |it| &it.upstream).to_owned())
+    }
+
+    /// Whether the program's own value ends with a slash, to which it may append a path.
+    fn ends_with_slash(&self, redirect: &Redirect) -> bool {
+        match (self.options.variable(redirect.variable), self.dotenv.find(redirect.variable)) {
+            (Some(url), _) => url.ends_with('/'),
+            (None, Found::One(found)) => found.value.ends_with('/'),
+            // The value of the recording is not known. A slash too many does no harm.
+            (None, _) => redirect.provider == Provider::Azure,
+        }
+    }
+
+    /// The named upstreams and the providers' own servers, each with the base URL that leads to it.
+    pub(crate) fn routes(&self, url: &str, secret: &[u8; 32]) -> Value {
+        let named = self.redirects.iter().map(|it| (it.provider, it.upstream.as_str()));
+        let public = Provider::ALL.into_iter().filter_map(|it| Some((it, it.default_upstream()?)));
+        let mut servers = Vec::new();
+        for server in named.chain(public) {
+            if server.1 != UNKNOWN_UPSTREAM && !servers.contains(&server) {
+                servers.push(server);
+            }
+        }
+        let route = |(provider, from): (Provider, &str)| {
+            let to = self.session.url(provider, from, url, secret);
+            json!({ "provider": provider.name(), "from": from, "to": to })
+        };
+        servers.into_iter().map(route).collect()
     }
 
     /// The provider and the upstream of each variable.
@@ -203,13 +253,19 @@ impl Setup {
         let host = self.session.applied_to(host);
         let may_run = host.may_run().await?;
         let mut keys = vec!["OPENAI_API_KEY", "ANTHROPIC_API_KEY"];
+        let taped = super::taped_requests(&host).await?;
         if !may_run && self.redirects.iter().any(|it| it.provider == Provider::Azure) {
-            keys.push("AZURE_OPENAI_API_KEY");
+            // Node's client refuses a key beside a token provider.
+            let results = host.taped_results::<Recorded>(TOOL_NAME).await?;
+            let with_provider = results.iter().filter(|it| it.token_provider).count();
+            let all = taped.iter().filter(|it| it.is_for_azure()).count();
+            if all == 0 || with_provider < all {
+                keys.push("AZURE_OPENAI_API_KEY");
+            }
         }
         // Programs choose their provider by the keys that are set.
-        let taped = super::taped_requests(&host).await?;
-        let uses_gemini = host.tape_path().is_none()
-            || taped.iter().any(|it| it.path.contains("/models/") && it.path.contains(':'));
+        let uses_gemini =
+            host.tape_path().is_none() || taped.iter().any(TapedRequest::is_for_gemini);
         if !may_run && uses_gemini && self.options.variable("GOOGLE_API_KEY").is_none() {
             keys.push("GEMINI_API_KEY");
         }

@@ -57,6 +57,19 @@ impl Host {
         Ok(headings.filter_map(|heading| read(&heading.arguments)).collect())
     }
 
+    /// The results of a tool's calls on the tape that are a `T`, if there is a tape.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn taped_results<T: serde::de::DeserializeOwned>(
+        &self,
+        tool: &str,
+    ) -> Result<Vec<T>, EvalError> {
+        let Some(tape) = self.tape_path().map(Tape::at) else { return Ok(Vec::new()) };
+        let entries = self.blocking(move || tape.entries()).await??;
+        let entries = entries.iter().filter(|entry| entry.heading.tool == tool);
+        let results = entries.filter_map(|entry| entry.reply.stdout.as_ref()?.bytes());
+        Ok(results.filter_map(|bytes| crate::tools::encoding::decode(bytes).ok()).collect())
+    }
+
     /// Whether the tape had no entries when the caller's process first read it.
     async fn was_tape_empty(&self, tape: &Arc<Tape>) -> Result<bool, EvalError> {
         let (tape, run) = (Arc::clone(tape), self.tapes_of_run());

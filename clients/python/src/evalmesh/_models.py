@@ -29,6 +29,7 @@ redirect: Callable[[str], str] | None = None
 _PROXY = re.compile(r"http://[^/]+/proxy/\w+\.[\w-]+/")
 _MAY_BE_SECRET = re.compile("KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTHORIZATION", re.IGNORECASE)
 _CALL, _REFRESH = "x-evalmesh-call", "x-evalmesh-refresh"
+_AZURE_ORIGIN = "openai.azure_auth_origin"
 _NEVER_CACHED = ("volatile", "effectful")
 # The running tools whose model calls must be new ones.
 _renewing: "weakref.WeakSet[Any]" = weakref.WeakSet()
@@ -180,8 +181,15 @@ def _for_pool(submit: Any) -> Any:
 
 def _prepare_httpx(request: Any) -> None:
     if (url := _prepare(str(request.url), request.headers)) != str(request.url):
-        request.url = type(request.url)(url)
+        before, request.url = request.url, type(request.url)(url)
+        # The SDK removes Azure's key from a request that has left this origin.
+        if request.extensions.get(_AZURE_ORIGIN) == _origin(before):
+            request.extensions[_AZURE_ORIGIN] = _origin(request.url)
         request.headers["host"] = request.url.netloc.decode()
+
+
+def _origin(url: Any) -> tuple[str, str, int | None]:
+    return url.scheme, url.host, url.port or {"http": 80, "https": 443}.get(url.scheme)
 
 
 def _for_httpx(send: Any) -> Any:

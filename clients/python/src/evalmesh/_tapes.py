@@ -112,7 +112,8 @@ class Tape:
             self._urls, self._variables = own, {}
             for name, upstream in session["upstreams"].items():
                 server = Server(upstream["provider"], upstream["url"])
-                self._variables[name] = self._bases[server]
+                slash = "/" if session["env"][name].endswith("/") else ""
+                self._variables[name] = self._bases[server] + slash
                 if default := upstream["default"]:
                     public = Server(server.provider, default)
                     is_chosen = server.provider in self._chosen
@@ -138,8 +139,9 @@ class Tape:
             self._sessions.notes.update(session["notes"])
             for name, upstream in session["upstreams"].items():
                 server = Server(upstream["provider"], upstream["url"])
-                self._sessions.servers[session["env"][name]] = server
-                self._bases.setdefault(server, session["env"][name])
+                base = session["env"][name].rstrip("/")
+                self._sessions.servers[base] = server
+                self._bases.setdefault(server, base)
         return session
 
     def _placeholders(self, session: Any) -> list[str]:
@@ -172,7 +174,7 @@ class Tape:
                 # The node may have written the URL in another way.
                 upstreams = session["upstreams"].items()
                 name = next(name for name, it in upstreams if it["provider"] == server.provider)
-                self._bases.setdefault(server, session["env"][name])
+                self._bases.setdefault(server, session["env"][name].rstrip("/"))
             return self._bases[server]
 
     def redirect(self, url: str) -> str:
