@@ -24,13 +24,16 @@ pub(in crate::node) use self::upkeep::MachineList;
 use super::file::Fleet;
 use crate::error::EvalError;
 use crate::fabric::Input;
-use crate::id::Token;
+use crate::id::{NodeId, Token};
 use crate::identity::Identity;
 use crate::membership::{Admission, IssuedInvitation, Members, Role};
 use crate::node::driver::Driver;
 use crate::node::peer_streams::{PeerEvents, PeerStreams};
 use crate::node::status::AbsentNode;
 use crate::node::{FleetError, Invitation, Node, random, spawn, unix_micros};
+
+const CONNECT_POLL: Duration = Duration::from_millis(5);
+const MAX_CONNECT_POLLS: u32 = 400;
 
 impl Node {
     /// Makes an invitation that gives `role` to at most `uses` nodes within `lifetime`. If this
@@ -83,7 +86,7 @@ impl Node {
     }
 
     /// Joins a fleet, and leaves the one that this node was in. If it is not admitted, nothing
-    /// changes.
+    /// changes. It returns when the inviter is connected, but waits at most two seconds for that.
     pub async fn join(&self, invitation: &Invitation) -> Result<(), FleetError> {
         let (invitation, inner) = (invitation.clone(), Arc::clone(&self.inner));
         // The node stops when the last handle with a guard is dropped. The task must not delay it.
@@ -109,7 +112,7 @@ impl Node {
         })
         .await?;
         let runtime = self.inner.runtime.clone();
-        let (secret, founder) = (invitation.secret, invitation.founder);
+        let Invitation { secret, founder, inviter, .. } = invitation;
         // Although it is async, `redeem` blocks while it starts and stops its temporary network.
         let redeem = move || Ok(runtime.block_on(invitation.redeem(&identity)));
         let joined = match self.run_blocking(redeem).await.map_err(FleetError::from).flatten() {
@@ -144,7 +147,20 @@ impl Node {
             start_network(driver, inviter_address)
         })
         .await?;
-        result
+        result?;
+        Ok(self.until_connected(inviter).await?)
+    }
+
+    /// Without this wait, a request right after joining would not reach the fleet.
+    async fn until_connected(&self, peer: NodeId) -> Result<(), EvalError> {
+        let is_connected = move |driver: &Driver| driver.effects.network.peers.contains_key(&peer);
+        for _ in 0..MAX_CONNECT_POLLS {
+            if self.inspect(is_connected).await? {
+                break;
+            }
+            tokio::time::sleep(CONNECT_POLL).await;
+        }
+        Ok(())
     }
 
     /// The nodes of the fleet that are not connected with this one. Readers' grants are not
