@@ -60,12 +60,9 @@ impl Signer for Key {
     }
 }
 
-/// Whether these bytes contain a secret key. To be fast, the search first compares eight bytes at
-/// once, as a number.
+/// Whether these bytes contain a secret key.
 pub(super) fn contains_secret(bytes: &[u8], secret: &[u8; 32]) -> bool {
-    let prefix = |part: &[u8]| part.first_chunk().map(|prefix| u64::from_le_bytes(*prefix));
-    let secret_prefix = prefix(secret);
-    bytes.windows(secret.len()).any(|window| prefix(window) == secret_prefix && window == secret)
+    memchr::memmem::find(bytes, secret).is_some()
 }
 
 #[cfg(test)]
