@@ -19,53 +19,23 @@ import os
 import re
 import sys
 import types
-import typing
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from . import _classes, _codecs, _held, _source
+from . import _classes, _codecs, _held, _kinds, _source
 from ._arrays import Buffer
 from ._bindings import ABSENT, TOOL, Bindings
 from ._constants import SECRET, Texts
+from ._kinds import public_name
 from ._project import Home
-from ._values import BUILT_IN, SCALARS, SETS, attributes, content, field_names, is_model, is_text
+from ._values import BUILT_IN, SCALARS, SETS, attributes, content, field_names, is_text
 
-# What these reach is known only when they run.
-_DYNAMIC = {"eval", "exec", "globals", "__import__"}
-_DYNAMIC_IN_MODULES = {
-    "os.environ",
-    "os.environb",
-    "os.getenv",
-    "sys.modules",
-    "sys.argv",
-    "sys.path",
-    "site.addsitedir",
-    "importlib.import_module",
-    "importlib.util.spec_from_file_location",
-    "pkgutil.resolve_name",
-    "runpy.run_module",
-    "runpy.run_path",
-}
-# The settings of these packages' wrappers do not change a result.
-_NEUTRAL_PACKAGES = {"tenacity", "backoff", "stamina", "cachetools", *sys.stdlib_module_names}
 # Another dictionary in a wrapper may be a cache.
 _OPTIONS = re.compile("kw|args|param|option|config|setting")
-# In the expressions that pandas takes in these methods, `@name` is a variable.
-_TAKE_EXPRESSIONS = {"query", "eval"}
-_IN_EXPRESSION = re.compile(r"(?<!\w)@(\w+(?:\.\w+)*)")
 # In place of the id of a variable's scope, for an attribute that the code assigns.
 _ATTRIBUTE = 0
 _OF_TOOL = ("options", "sample", "forget", "answer")
-_MUTABLE_CODECS = ("bytearray", "Counter", "OrderedDict", "deque", "defaultdict", "user.")
-_IMMUTABLE_OF_ARRAYS = (
-    "numpy.scalar",
-    "pandas.Time",
-    "pandas.NA",
-    "pandas.NaT",
-    "pandas.Period",
-    "pandas.Interval",
-)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -229,11 +199,11 @@ class Walk:
         if not is_own and not codec:
             if way.is_signature:
                 # Libraries move their classes between modules.
-                return f"{_public_name(kind).partition('.')[0]}.{kind.__name__}"
-            return _public_name(kind)
+                return f"{public_name(kind).partition('.')[0]}.{kind.__name__}"
+            return public_name(kind)
 
         def describe() -> str:
-            text = _classes.describe(self, kind, own) if is_own else _public_name(kind)
+            text = _classes.describe(self, kind, own) if is_own else public_name(kind)
             return text + (self.value(tuple(codec), own) if codec else "")
 
         own = Way(kind.__name__)
@@ -248,7 +218,7 @@ class Walk:
         def describe() -> str:
             present = {it for it in self.bindings.names(names) if it.isidentifier()}
             # Which of its submodules a package has depends on what else was imported.
-            optional = {it for it in present if _is_submodule(module, it)}
+            optional = {it for it in present if _kinds.is_submodule(module, it)}
             if optional:
                 optional -= _source.imported_by(names)
             optional |= {it for it in present if it.startswith("__")}
@@ -283,7 +253,7 @@ class Walk:
         if inspect.isbuiltin(value) or isinstance(value, _classes.NATIVE):
             bound = getattr(value, "__self__", None)
             if bound is None or isinstance(bound, type | types.ModuleType):
-                return _public_name(value)
+                return public_name(value)
             if way.by_content:
                 self.bindings.content(bound)
             return f"{value.__name__} of {self._value(bound, way)}"
@@ -293,9 +263,9 @@ class Walk:
                 self.caches[value] = None
             held = getattr(value, "__dict__", {})
             settings = (
-                self._settings(_module_name(kind), held, way) if self._is_own(wrapped) else ""
+                self._settings(_kinds.module_name(kind), held, way) if self._is_own(wrapped) else ""
             )
-            return f"{_public_name(kind)}({self._value(wrapped, way)}){settings}"
+            return f"{public_name(kind)}({self._value(wrapped, way)}){settings}"
         if kind.__name__ != "ufunc":
             return None
         # `numpy.frompyfunc` makes one of any function.
@@ -323,7 +293,7 @@ class Walk:
         if self.home.has(function.__globals__):
             return self._later(function, lambda: self._code(function, way))
         if not function.__closure__ and not self._is_own(function):
-            return _public_name(function)
+            return public_name(function)
         return self._later(function, lambda: self._wrapper_of_library(function, way))
 
     def _has_key(self, function: Any) -> bool:
@@ -356,7 +326,7 @@ class Walk:
                 pending.append(wrapped)
             elif callable(wrapped) and self.has_code:
                 found.append(self.value(wrapped, way))
-        name = "" if self._is_own(function) else _public_name(function)
+        name = "" if self._is_own(function) else public_name(function)
         if not found and "<locals>" not in function.__qualname__:
             # The library has decorated a function of its own.
             return name
@@ -369,7 +339,7 @@ class Walk:
     def _settings(self, module: str, held: Mapping[str, Any], way: Way) -> str:
         """What a library's wrapper holds, such as the model in `@prompt(model="large")`."""
         package = module.partition(".")[0]
-        if package in _NEUTRAL_PACKAGES:
+        if package in _kinds.NEUTRAL_PACKAGES:
             # They may have callbacks. A mapping is a cache.
             self._follow_code_in([it for it in held.values() if not issubclass(type(it), Mapping)])
             return ""
@@ -392,7 +362,7 @@ class Walk:
             self._unfollowed(way.to("__subclasses__"))
         has_key = self._has_key(function)
         texts = [_source.text(code, names)]
-        chains = uses.globals | _in_expressions(uses, names)
+        chains = uses.globals | _kinds.in_expressions(uses, names)
         texts += [self._global(names, chain, way) for chain in sorted(chains)]
         texts += [self._captured(cells[it[0]], it, has_key) for it in sorted(uses.captured)]
         texts += [self._import(names, *it, way) for it in sorted(uses.imports)]
@@ -423,7 +393,9 @@ class Walk:
             return self._unfollowed(way)
         value = self.bindings.item(names, name)
         if value is ABSENT and (
-            name in _DYNAMIC or "__getattr__" in names and name not in vars(sys.modules["builtins"])
+            name in _kinds.DYNAMIC
+            or "__getattr__" in names
+            and name not in vars(sys.modules["builtins"])
         ):
             self._unfollowed(way)
         # Built-in names are left out, since compilers add and remove uses of them.
@@ -435,7 +407,7 @@ class Walk:
         if not chain or not issubclass(type(value), types.ModuleType):
             if any(value is it for it in (os.environ, os.getenv)):
                 return self._unfollowed(way)
-            if _is_dynamic(value):
+            if _kinds.is_dynamic(value):
                 self._unfollowed(way)
             try:
                 return self._named(value, way)
@@ -454,7 +426,7 @@ class Walk:
         return f"module {value.__name__}"
 
     def _warn_of_dynamic(self, path: str) -> None:
-        for name in _DYNAMIC_IN_MODULES:
+        for name in _kinds.DYNAMIC_IN_MODULES:
             if f"{path}.".startswith(f"{name}."):
                 self._unfollowed(Way(name))
 
@@ -509,14 +481,16 @@ class Walk:
             return f"{self._class(kind, way)}({self._value(value.value, way.to(way.name, True))})"
         name, codec = self._class(kind, way), _codecs.of(kind)
         with contextlib.suppress(TypeError):
-            if codec and (way.by_content or not _is_mutable(codec.name)):
+            if codec and (way.by_content or not _kinds.is_mutable(codec.name)):
                 return f"{codec.name}{self._value(codec.encode(value), way.to(way.name, True))}"
             if is_text(kind):
                 return name + self._value(str(value), way)
             if way.by_content and issubclass(kind, _classes.ZONE) and " at 0x" not in repr(value):
                 return repr(value)
             is_open = bool(field_names(kind)) or issubclass(kind, BUILT_IN)
-            if _is_frozen(kind) or (way.by_content and (is_open or self.home.has_class(kind))):
+            if _kinds.is_frozen(kind) or (
+                way.by_content and (is_open or self.home.has_class(kind))
+            ):
                 state = content(value) if is_open else None
                 if field_names(kind):
                     return name + self.values({**attributes(value), **(state or {})}, way)
@@ -530,49 +504,3 @@ class Walk:
         return (
             name + (self._value(wrapped, way) if callable(wrapped) else "") + self._unfollowed(way)
         )
-
-
-def _in_expressions(uses: _source.Uses, names: dict[str, Any]) -> set[tuple[str, ...]]:
-    """The variables in texts such as that of `frame.query("x > @LIMIT")`."""
-    if not uses.names & _TAKE_EXPRESSIONS:
-        return set()
-    texts = [it for it in (*uses.names, *map(names.get, uses.names)) if type(it) is str]
-    return {tuple(it.split(".")) for text in texts for it in _IN_EXPRESSION.findall(text)}
-
-
-def _is_submodule(package: types.ModuleType, name: str) -> bool:
-    value = vars(package)[name]
-    is_module = issubclass(type(value), types.ModuleType)
-    return is_module and value.__name__ == f"{package.__name__}.{name}"
-
-
-def _is_dynamic(value: Any) -> bool:
-    """Whether it was imported from a module by name, or is a class that reads the environment."""
-    if issubclass(type(value), type):
-        return any(it.__name__ == "BaseSettings" for it in value.__mro__)
-    places = (name.rpartition(".") for name in _DYNAMIC_IN_MODULES)
-    return any(value is getattr(sys.modules.get(it), name, _DYNAMIC) for it, _, name in places)
-
-
-def _is_mutable(codec: str) -> bool:
-    if codec.startswith(("numpy.", "pandas.")):
-        return not codec.startswith(_IMMUTABLE_OF_ARRAYS)
-    return codec.startswith(_MUTABLE_CODECS)
-
-
-def _is_frozen(kind: Any) -> bool:
-    if dataclasses.is_dataclass(kind):
-        return bool(typing.cast(Any, kind).__dataclass_params__.frozen)
-    if is_model(kind):
-        return bool(kind.model_config.get("frozen"))
-    return issubclass(kind, (str, int, float, bytes, tuple, frozenset))
-
-
-def _module_name(value: Any) -> str:
-    return str(getattr(value, "__module__", None) or "")
-
-
-def _public_name(value: Any) -> str:
-    """Without the private modules, between which libraries move their code."""
-    module = _module_name(value).lstrip("_").partition("._")[0]
-    return f"{module}.{getattr(value, '__qualname__', '')}"
