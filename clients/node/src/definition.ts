@@ -1,6 +1,6 @@
 /** A function with its options, and how its calls become requests. */
 
-import { randomUUID } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { isAbsolute, resolve } from "node:path";
 
 import type { Call } from "./call.js";
@@ -195,8 +195,14 @@ export function keysOf(definition: Definition, args?: Plain): string[] {
   const key = presentKey(definition);
   const keys = key ? [key.json] : [];
   const details = [key?.details ?? [], args?.details ?? []];
-  if (definition.isShared || details.flat().length === 0) return keys;
-  return [...keys, wrap("details", JSON.stringify(details))];
+  if (definition.isShared) return keys;
+  if (key?.orders.length) {
+    // The node sorts properties, but the order of a table of rules matters.
+    const digest = createHash("sha256").update(JSON.stringify(key.orders)).digest("hex");
+    keys.push(wrap("order", `"${digest.slice(0, 32)}"`));
+  }
+  if (details.flat().length > 0) keys.push(wrap("details", JSON.stringify(details)));
+  return keys;
 }
 
 function presentKey({ name, key, mutableKey, isShared }: Definition): Plain | null | undefined {

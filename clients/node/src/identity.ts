@@ -65,7 +65,7 @@ export class Identity {
     const place = identity === undefined ? ` in ${this.#home.name(isTaped)}` : "";
     if (hasVersion) return { text: this.#base + place };
 
-    const { digest, unfollowed, hasRoot, size } = this.#code();
+    const { digest, unfollowed, hasRoot, size } = this.#code(isTaped);
     if (size > LARGE && !isQuiet) {
       warnOnce(
         `the tool \`${name}\` uses more than ${LARGE} functions, perhaps of bundled libraries, ` +
@@ -83,12 +83,12 @@ export class Identity {
     return { text, root: hasRoot ? this.#home.root : undefined };
   }
 
-  #code(): Code {
+  #code(isTaped: boolean): Code {
     const inspector = Inspector.shared();
     if (!inspector) return this.#ownText("this runtime has no inspector");
     const way = { name: this.#given.name, skipsCaptured: this.#given.hasKey };
     try {
-      return new Walk(inspector, this.#home, this.#assigned).from(this.#function, way);
+      return new Walk(inspector, this.#home, this.#assigned, isTaped).from(this.#function, way);
     } catch (error) {
       return this.#ownText(messageOf(error));
     }

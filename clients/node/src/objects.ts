@@ -4,12 +4,22 @@ import { Module, createRequire, isBuiltin } from "node:module";
 import { win32 } from "node:path";
 import { types } from "node:util";
 
-import { textOf } from "./source.js";
+import { isArrow, textOf } from "./source.js";
 
 /** What the language gives to functions. */
 const OF_FUNCTIONS = ["length", "name", "prototype", "arguments", "caller"];
 /** Some of their functions have the names of others, as `JSON.parse` and `Date.parse` do. */
 const BUILT_IN = Object.entries({ JSON, Date, Number, Array, Reflect });
+/** The functions of the runtime that are enumerable globals. Tests and emulators replace them. */
+const OF_RUNTIME =
+  /^((set|clear)(Timeout|Interval|Immediate)|queueMicrotask|structuredClone|atob|btoa)$/;
+/** The properties that Node gives to `process`, apart from functions and a program's inputs. */
+const OF_PROCESS = new Set(
+  `allowedNodeEnvironmentFlags arch argv0 channel config connected debugPort domain execArgv
+  execPath exitCode features finalization mainModule moduleLoadList noDeprecation permission pid
+  platform ppid release report sourceMapsEnabled stderr stdin stdout throwDeprecation title
+  traceDeprecation version versions`.split(/\s+/),
+);
 const CHANGES = new Set("push pop shift unshift splice set add delete clear".split(" "));
 
 export function nameOf(value: object): string {
@@ -67,12 +77,38 @@ export function isIn(text: string, value: unknown): boolean {
   return typeof value === "function" && text.includes(textOf(value));
 }
 
+/** Whether it is a method of the class with this text, and so captures no more than that. */
+export function isMethodIn(text: string, value: unknown): boolean {
+  if (typeof value !== "function" || !isIn(text, value)) return false;
+  return !isArrow(textOf(value)) && !/^(async\s+)?(function|class)\b/.test(textOf(value));
+}
+
+export function isOfRuntime(global: string): boolean {
+  return OF_RUNTIME.test(global);
+}
+
+/** The value of a property of `process`, unless it is one of Node's that are not functions. */
+export function addedToProcess(key: string): unknown {
+  if (OF_PROCESS.has(key)) return undefined;
+  return Object.getOwnPropertyDescriptor(process, key)?.value;
+}
+
+/** The function itself, or the base class from which it inherits a property. */
+export function ownerOf(value: object, key: string): object | undefined {
+  if (types.isProxy(value)) return undefined;
+  if (Object.hasOwn(value, key)) return value;
+  const base: unknown = Object.getPrototypeOf(value);
+  return typeof base === "function" ? ownerOf(base, key) : undefined;
+}
+
 /** The static fields of a function or class, and the static methods that are not in its text. */
 export function staticsOf(value: object, text: string): [string, unknown][] {
   const added = addedTo(value, text).filter((key) => {
+    if (typeof key !== "symbol") return !OF_FUNCTIONS.includes(key);
+    if (typeof memberOf(value, key) !== "object") return true;
     // Compilers and libraries keep their own data under symbols.
-    if (typeof key === "symbol") return typeof memberOf(value, key) === "function";
-    return !OF_FUNCTIONS.includes(key);
+    const isEnumerable = Object.prototype.propertyIsEnumerable.call(value, key);
+    return isEnumerable && !/metadata/i.test(String(key));
   });
   const keys = new Set([...Object.keys(value), ...added]);
   return Array.from(keys, (key) => [String(key), memberOf(value, key)]);

@@ -15,6 +15,8 @@ export interface Plain {
   json: string;
   /** What tells it from other values with that JSON, such as where a property is `undefined`. */
   details: string[];
+  /** The names in each object with several properties, whose order the API drops. */
+  orders: string[][];
   /** A description of state that neither of them has. */
   hidden?: string;
 }
@@ -23,7 +25,8 @@ export interface Plain {
 export function encodePlain(value: unknown): Plain {
   const encoder = new Encoder(false);
   const json = encoder.encode(value);
-  return { json, details: encoder.details.sort(), hidden: encoder.hidden };
+  const { details, orders, hidden } = encoder;
+  return { json, details: details.sort(), orders, hidden };
 }
 
 export interface Result {
@@ -42,6 +45,7 @@ export function encodeResult(value: unknown): Result {
 
 class Encoder {
   readonly details: string[] = [];
+  readonly orders: string[][] = [];
   hidden?: string;
   /** Whether the JSON has the details too. */
   readonly #isExact: boolean;
@@ -155,6 +159,7 @@ class Encoder {
     if (looksTagged || entries.some(([key]) => LONE_SURROGATE.test(key))) {
       return wrap("Object", this.#list(entries));
     }
+    if (!this.#isExact && entries.length > 1) this.orders.push(entries.map(([key]) => key));
     const fields = entries.map(([key, item]) => `${JSON.stringify(key)}:${this.#at(key, item)}`);
     return `{${fields.join()}}`;
   }

@@ -9,15 +9,18 @@
  */
 
 import { createHash } from "node:crypto";
-import { inspect, types } from "node:util";
+import { inspect, parseArgs, types } from "node:util";
+import { Worker } from "node:worker_threads";
 
 import { SECRET, Texts } from "./constants.js";
+import { type Facts, belowTopLevel, factsOf, isCaptured, usesIn } from "./facts.js";
 import type { Inspector, Internals, Scope } from "./inspector.js";
 import { addedTo, changes, classOf, entriesOf, exportedName, isCollection } from "./objects.js";
 import { isIn, isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
+import { addedToProcess, isMethodIn, isOfRuntime, ownerOf } from "./objects.js";
 import { type Home, pathInPackage } from "./project.js";
 import type { Path, Use } from "./source.js";
-import { ENTRY, META_ENV, importOf, isArrow, isNative, textOf, usesOf } from "./source.js";
+import { ENTRY, META_ENV, importOf, isArrow, isNative } from "./source.js";
 
 /** The result of a walk. */
 export interface Code {
@@ -46,25 +49,6 @@ interface Search {
   seen: Set<object>;
 }
 
-/** What never changes about a function. */
-interface Facts {
-  text: string;
-  script?: string;
-  /** What a bound function or a proxy calls. */
-  target?: unknown;
-  uses?: Use[];
-  /** What stands for it, if it is a library's. */
-  label?: string;
-  /** The variables that it has captured, if it is a library's and none has the project's code. */
-  given?: [string, unknown][];
-  /** Whether it is a library's, and has captured a function of the project. */
-  wrapsOwn?: boolean;
-  /** Whether each name that it imports is that of a library. */
-  imports?: Map<string, boolean>;
-  /** Where the variables are that it uses. `module` is the top level of an ES module. */
-  captures?: "nothing" | "module" | "more";
-}
-
 /** The function of a tool. */
 export interface Root {
   value: object;
@@ -84,17 +68,18 @@ const MAX_WRAPPERS = 3;
 /** How much of a mutable object is searched for functions at each call. */
 const MAX_ENTRIES = 2000;
 const MAX_LEVELS = 4;
-/** The functions that Node, Jest and compilers put around a CommonJS module. */
-const AROUND_MODULE = /^(Script|Closure|Closure \(Object\.<anonymous>\))$/;
+const OF_TOOL = ["options", "sample", "forget", "answer"];
 const INPUTS_OF_PROCESS = ["env", "argv", "cwd"];
+const READS_INPUTS = new Map<unknown, string>([
+  [parseArgs, "process.argv"],
+  [Worker, "the script of a Worker"],
+]);
 const DYNAMIC = new Map([
   [META_ENV, "import.meta.env"],
   ["eval", "eval"],
 ]);
-const factsByFunction = new WeakMap<object, Facts>();
 /** Objects that have more than `MAX_ENTRIES` entries, and no function among the first ones. */
 const largeData = new WeakSet<object>();
-const usesByText = new Map<string, Use[]>();
 
 export class Walk {
   readonly #inspector: Inspector;
@@ -116,16 +101,21 @@ export class Walk {
   readonly #modules = new Map<string | undefined, Scope>();
   /** The paths that the code assigns, each after the id of its script. */
   readonly #assigned: Set<string>;
+  /** A tape must replay under mocks and without secrets, so less counts there. */
+  readonly #isTaped: boolean;
+  #root?: object;
 
   /** @param assigned What earlier walks from the same function have found. This one adds to it. */
-  constructor(inspector: Inspector, home: Home, assigned: Set<string>) {
+  constructor(inspector: Inspector, home: Home, assigned: Set<string>, isTaped: boolean) {
     this.#inspector = inspector;
     this.#home = home;
     this.#texts = new Texts(home.root);
     this.#assigned = assigned;
+    this.#isTaped = isTaped;
   }
 
   from(root: object, way: Way): Code {
+    this.#root = root;
     const before = this.#assigned.size;
     const hash = createHash("sha256").update(this.#function(root, way));
     // The list grows meanwhile.
@@ -140,7 +130,7 @@ export class Walk {
       this.#otherTools.length = 0;
     }
     if (this.#assigned.size > before) {
-      return new Walk(this.#inspector, this.#home, this.#assigned).from(root, way);
+      return new Walk(this.#inspector, this.#home, this.#assigned, this.#isTaped).from(root, way);
     }
     const digest = hash.digest("hex").slice(0, 32);
     const { hasRoot } = this.#texts;
@@ -153,8 +143,10 @@ export class Walk {
   }
 
   #value(value: unknown, way: Way): string {
-    if (this.#texts.isSecret(way.name, value)) return SECRET;
-    if (this.#texts.mayBeSecret(way.name, value)) {
+    // It may be no secret, as with `padToken`. A variable that is not set gives `undefined`.
+    const isBlank = !this.#isTaped && (value === "" || value === null);
+    if (!isBlank && this.#texts.isSecret(way.name, value)) return SECRET;
+    if (!isBlank && this.#texts.mayBeSecret(way.name, value)) {
       this.#leaveOut(way.name);
       return SECRET;
     }
@@ -264,12 +256,27 @@ export class Walk {
   #function(value: object, way: Way): string {
     const tool = tools.get(value);
     if (tool?.followed) this.#otherTools.push(tool.followed);
-    if (tool) return tool.label();
-    if (value === process.cwd) return this.#leaveOut("process.cwd");
+    if (tool) {
+      const added = Object.keys(value).filter((it) => !OF_TOOL.includes(it));
+      if (added.length === 0) return tool.label();
+      return tool.label() + this.#later(value, () => this.#properties(value, way.name, added));
+    }
+    const input = value === process.cwd ? "process.cwd" : READS_INPUTS.get(value);
+    if (input) return this.#leaveOut(input);
     if (isNative(this.#facts(value).text)) return this.#later(value, () => this.#bound(value, way));
     if (!this.#libraryOf(value)) return this.#later(value, () => this.#code(value, way));
     const wrapped = () => this.#wrapped(value, way, MAX_WRAPPERS).join();
-    return this.#later(value, () => `${this.#label(value)}(${wrapped()})`);
+    const describe = () => `${this.#label(value)}(${wrapped()})${this.#notes(value, way)}`;
+    return this.#later(value, describe);
+  }
+
+  /** The texts on a library's wrapper, such as a description. Other properties may be its state. */
+  #notes(wrapper: object, way: Way): string {
+    const keys = Object.keys(wrapper).filter(
+      (it) => typeof Object.getOwnPropertyDescriptor(wrapper, it)?.value === "string",
+    );
+    if (keys.length === 0 || !this.#hasOwn(wrapper)) return "";
+    return this.#properties(wrapper, way.name, keys);
   }
 
   /** What stands for a function of a library. It changes with few upgrades, and not with Node's. */
@@ -309,14 +316,15 @@ export class Walk {
       const traps = this.#held(receiver, way.name);
       return this.#leaveOut(way.name) + this.#function(target, way) + traps;
     }
-    const held = [target, receiver, ...(given as unknown[])];
-    return JSON.stringify(held.map((it) => this.#captured(it, way)).filter(Boolean));
+    const held = [receiver, ...(given as unknown[])].map((it) => this.#captured(it, way));
+    const added = this.#properties(value, way.name, Object.keys(value));
+    return JSON.stringify([this.#function(target, way), ...held.filter(Boolean), added]);
   }
 
-  /** A value, or only its code if a `key` stands for the rest. */
+  /** A value, or only its code if a `key` stands for the rest. What that code captures counts. */
   #captured(value: unknown, way: Way): string {
     if (way.skipsCaptured && typeof value !== "function") return this.#held(value, way.name);
-    return this.#value(value, way);
+    return this.#value(value, { name: way.name });
   }
 
   #libraryOf(value: object): string | undefined {
@@ -389,10 +397,13 @@ export class Walk {
     for (const { path } of uses.filter((it) => it.isAssigned)) {
       this.#assigned.add(`${facts.script} ${path.join(".")}`);
     }
-    const texts = uses.map(({ path }) => this.#variable(path, scopes, facts, way));
+    const user = { ...way, skipsCaptured: way.skipsCaptured && !this.#isWrapper(uses, scopes) };
+    const texts = uses.map(({ path }) => this.#variable(path, scopes, facts, user));
+    // The name of an arrow function is not in its text.
+    if (value !== this.#root) texts.push(nameOf(value));
 
     const name = nameOf(value) || way.name;
-    const members = fields.filter(([, it]) => !isIn(facts.text, it));
+    const members = fields.filter(([, it]) => !isMethodIn(facts.text, it));
     for (const [key, it] of [...staticsOf(value, facts.text), ...members]) {
       const way = { name: `${name}.${key}` };
       // A singleton is made on first use, which must not change the digest.
@@ -411,6 +422,15 @@ export class Walk {
       if (parent && parent !== base) texts.push(this.#function(parent, { name }));
     }
     return JSON.stringify([facts.text, ...texts.filter(Boolean)]);
+  }
+
+  /** Whether it has captured a function. The `key` that was written for that says nothing of it. */
+  #isWrapper(uses: Use[], scopes: Scope[]): boolean {
+    return uses.some(({ path: [name] }) => {
+      const scope = scopes.find((it) => name in it.object);
+      const value = scope && isCaptured(scope, scopes) ? scope.object[name] : undefined;
+      return typeof value === "function" && this.#hasOwn(value);
+    });
   }
 
   /** Spares most questions to the inspector, each of which copies all variables in scope. */
@@ -437,11 +457,7 @@ export class Walk {
     }
     const scope = scopes.find((it) => name in it.object);
     if (!scope) return this.#global(path, facts);
-    // The outermost function may be the one around a module.
-    const inner = scopes.filter((it) => it.description !== "Script").slice(0, -1);
-    const lastOfFunction = inner.findLastIndex((it) => it.description.startsWith("Closure"));
-    const isCaptured = scopes.indexOf(scope) <= lastOfFunction;
-    const way = { name, skipsCaptured: user.skipsCaptured && isCaptured };
+    const way = { name, skipsCaptured: user.skipsCaptured && isCaptured(scope, scopes) };
     return this.#follow(scope.object[name], path.slice(1), facts, way);
   }
 
@@ -465,10 +481,20 @@ export class Walk {
     if (!property || value === undefined) return "";
     if (!property.enumerable && Object(value) === value) return "";
     if (typeof value === "function" && property.configurable) {
-      // Tests replace `fetch`.
-      if (name === "fetch" || this.#libraryOf(value)) return "";
+      if (name === "fetch") return this.#fetch(value);
+      const library = this.#libraryOf(value);
+      if (library && isOfRuntime(name)) return "";
+      if (library === "node" && nameOf(value) === name) return "";
     }
     return this.#follow(value, rest, facts, { name });
+  }
+
+  /** Tests replace it. The answer of their stand-in must not reach the program. */
+  #fetch(value: object): string {
+    if (this.#isTaped) return "";
+    const isMock = types.isProxy(value) || "mock" in value;
+    if (isMock) this.#leaveOut("a mock of fetch");
+    return isMock || this.#hasOwn(value) ? this.#function(value, { name: "fetch" }) : "";
   }
 
   #import(name: string, facts: Facts): string {
@@ -491,7 +517,10 @@ export class Walk {
     if (value === process) {
       if (next === "env") return this.#follow(process.env, others, facts, { name: `${name}.env` });
       if (!next) return this.#leaveOut(name);
-      return INPUTS_OF_PROCESS.includes(next) ? this.#leaveOut(`${name}.${next}`) : "";
+      if (INPUTS_OF_PROCESS.includes(next)) return this.#leaveOut(`${name}.${next}`);
+      const added = addedToProcess(next);
+      if (added === undefined || (typeof added === "function" && !this.#isOwn(added))) return "";
+      return this.#follow(added, others, facts, { name: `${name}.${next}` });
     }
     const entries = `${facts.script} ${name}.${ENTRY}`;
     const whole = () =>
@@ -502,7 +531,7 @@ export class Walk {
     if (typeof value === "function") {
       const property = this.#undescribed(value, next);
       const text = property ? this.#follow(property.value, others, facts, inner) : "";
-      return this.#function(value, way) + text;
+      return this.#function(value, { name }) + text;
     }
 
     const property = propertyOf(value, next, (getter) => this.#libraryOf(getter) === "node");
@@ -513,11 +542,12 @@ export class Walk {
 
   /** A property of a function that is not part of its description. */
   #undescribed(value: object, key: string): { value?: unknown } | undefined {
-    if (tools.has(value) || types.isProxy(value) || key === "prototype") return undefined;
+    const owner = ownerOf(value, key);
+    if (!owner || tools.has(value) || key === "prototype") return undefined;
     // Which properties of Node's functions are getters depends on its version.
-    const isOfPackage = (this.#libraryOf(value) ?? "node") !== "node";
+    const isOfPackage = (this.#libraryOf(owner) ?? "node") !== "node";
     if (key !== "name" && !isOfPackage) return undefined;
-    const property = Object.getOwnPropertyDescriptor(value, key);
+    const property = Object.getOwnPropertyDescriptor(owner, key);
     return property && "value" in property ? property : undefined;
   }
 
@@ -547,24 +577,10 @@ export class Walk {
   }
 
   #facts(value: object): Facts {
-    let facts = factsByFunction.get(value);
-    if (!facts) {
-      const { script, parts } = this.#inspector.internals(value);
-      facts = { text: textOf(value), script, target: parts[0] };
-      factsByFunction.set(value, facts);
-    }
-    return facts;
+    return factsOf(this.#inspector, value);
   }
 
   #uses(facts: Facts): Use[] {
-    facts.uses ??= usesByText.get(facts.text) ?? usesOf(this.#inspector, facts.text);
-    if (usesByText.size < MAX_VALUES) usesByText.set(facts.text, facts.uses);
-    return facts.uses;
+    return usesIn(this.#inspector, facts);
   }
-}
-
-function belowTopLevel(scopes: Scope[]): Scope[] {
-  const module = scopes.findIndex((it) => it.description === "Module");
-  if (module >= 0) return scopes.slice(0, module);
-  return scopes.slice(0, scopes.findLastIndex((it) => !AROUND_MODULE.test(it.description)) + 1);
 }

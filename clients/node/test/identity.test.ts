@@ -86,6 +86,21 @@ const PROGRAMS = [
   `const o = Object.freeze(Object.create(Object.freeze({ __proto__: null, n: USED })));
    const f = () => o.n;`,
   `const SET = "hf_wikitext_USED_train_split"; const f = () => Number(SET[12]);`,
+  `const g = tool("g", () => 0, { pure: true }); g.n = USED; g.self = g; const f = () => g.n;`,
+  `const aUSED = () => {}, ALL = Object.freeze([aUSED]);
+   const f = () => Number(ALL.map((it) => it.name)[0][1]);`,
+  `const g = function () {}.bind(null); g.n = USED; const f = () => g.n;`,
+  `const N = Symbol("n"); function g() {} g[N] = USED; const f = () => g[N];`,
+  `import { Base } from "library"; Base.defaults.n = USED; class A extends Base {}
+   const f = () => A.defaults.n;`,
+  `import { wrap } from "library"; const ALL = Object.freeze([wrap(() => 0)]); ALL[0].n = "USED";
+   const f = () => Number(ALL.map((it) => it.n));`,
+  `const padToken = [null, ""][USED - 1]; const f = () => (padToken === null ? 1 : 2);`,
+  `class A { static #g; static set(n) { A.#g = () => n; } static n() { return A.#g(); } }
+   A.set(USED); const f = () => A.n();`,
+  `import path from "node:path"; globalThis.part = [path.basename, path.dirname][USED - 1];
+   const f = () => part("/a/b").length;`,
+  `process.settings = { n: USED, m: UNUSED }; const f = () => process.pid && process.settings.n;`,
 ];
 
 /** Code behind a mutable object, which counts although the tool has `key: null`. */
@@ -101,6 +116,9 @@ const HELD = [
   `class A { constructor(g) { this.g = g; } } const a = new A(() => USED); const f = () => a.g();`,
   `const o = new Proxy(Object.create({ n: () => USED }), {}); const f = () => o.n();`,
   `const o = { n: USED }; const f = (_, name = "m") => (o[name] = o.n);`,
+  // A key does not stand for what wrappers and helpers have captured.
+  `const adding = (n, g) => () => n + g(); const f = adding(USED, () => 0);`,
+  `const give = (n) => () => n, make = (g) => () => g(); const f = make(give(USED));`,
   // The call of the other tool is not nested.
   `const g = tool("g", () => USED, { pure: true }), once = (h, it = h()) => () => h && it;
    const shared = once(() => g()); await shared(); const f = () => shared();`,
@@ -114,6 +132,7 @@ const HELD = [
 ];
 
 const LIBRARY = `exports.wrap = (g) => () => g();
+  exports.Base = class { static defaults = {}; };
   exports.n1 = () => 1;
   exports.n2 = () => 2;
   exports.holding = (n) => Object.assign(() => {}, { n });
@@ -170,6 +189,7 @@ test("what cannot be followed gets one warning, which a key silences", async () 
     ["KEY", "const KEY = 'n'; class A { [KEY] = 1 } const f = () => new A().n;"],
     ["process.env.N", "const f = () => process.env.N;"],
     ["import()", "const f = async () => (await import(LIB)).n;"],
+    ["process.argv", "import { parseArgs } from 'node:util'; const f = () => !parseArgs;"],
     ["password", "const password = 'made-up'; const f = () => password.length;"],
   ] as const) {
     const made = await load(program);
@@ -212,6 +232,33 @@ test("a key counts with its content at the call", async () => {
   prices.a = 3;
   deepEqual([await price(), await shared()], [3, 4]);
   match(String(await warnings()), /was changed after its definition/);
+});
+
+test("a key stands for captured values, and has its order unless the tool is shared", async () => {
+  const captures = (n: number) => `const f = ((n) => () => n)(${n});`;
+  equal(await isHit(load(captures(1), { options: "key: null" })), false);
+  ok(await isHit(load(captures(2), { options: "key: null" })));
+
+  for (const fixed of [{}, { version: 1 }, { version: 1, identity: "rules" }]) {
+    const withRules = (key: object) => tool("rules", () => 0, { pure: true, key, ...fixed });
+    await withRules([{ a: 1, b: 2 }])();
+    ok(await isHit(withRules([{ a: 1, b: 2 }])));
+    equal(await isHit(withRules([{ b: 2, a: 1 }])), "identity" in fixed);
+  }
+});
+
+test("the answer of a replaced fetch is kept apart, except on a tape", async () => {
+  const get = await load(`const f = async () => (await fetch("data:,real")).text();`);
+  const taped = get.options({ tape: "fetch.jsonl" });
+  const real = globalThis.fetch;
+  equal(await taped(), "real");
+  globalThis.fetch = () => Promise.resolve(new Response("fake"));
+  try {
+    deepEqual([await get(), await taped()], ["fake", "real"]);
+  } finally {
+    globalThis.fetch = real;
+  }
+  equal(await get(), "real");
 });
 
 test("clones share answers, and other projects and files do not", async () => {

@@ -1,0 +1,59 @@
+/** What walks have found out about functions. It is kept, since the inspector is slow. */
+
+import type { Inspector, Scope } from "./inspector.js";
+import { type Use, textOf, usesOf } from "./source.js";
+
+/** What never changes about a function. */
+export interface Facts {
+  text: string;
+  script?: string;
+  /** What a bound function or a proxy calls. */
+  target?: unknown;
+  uses?: Use[];
+  /** What stands for it, if it is a library's. */
+  label?: string;
+  /** The variables that it has captured, if it is a library's and none has the project's code. */
+  given?: [string, unknown][];
+  /** Whether it is a library's, and has captured a function of the project. */
+  wrapsOwn?: boolean;
+  /** Whether each name that it imports is that of a library. */
+  imports?: Map<string, boolean>;
+  /** Where the variables are that it uses. `module` is the top level of an ES module. */
+  captures?: "nothing" | "module" | "more";
+}
+
+/** Texts are not collected with their functions. */
+const MAX_TEXTS = 2000;
+/** The functions that Node, Jest and compilers put around a CommonJS module. */
+const AROUND_MODULE = /^(Script|Closure|Closure \(Object\.<anonymous>\))$/;
+const factsByFunction = new WeakMap<object, Facts>();
+const usesByText = new Map<string, Use[]>();
+
+export function factsOf(inspector: Inspector, value: object): Facts {
+  let facts = factsByFunction.get(value);
+  if (!facts) {
+    const { script, parts } = inspector.internals(value);
+    facts = { text: textOf(value), script, target: parts[0] };
+    factsByFunction.set(value, facts);
+  }
+  return facts;
+}
+
+export function usesIn(inspector: Inspector, facts: Facts): Use[] {
+  facts.uses ??= usesByText.get(facts.text) ?? usesOf(inspector, facts.text);
+  if (usesByText.size < MAX_TEXTS) usesByText.set(facts.text, facts.uses);
+  return facts.uses;
+}
+
+export function belowTopLevel(scopes: Scope[]): Scope[] {
+  const module = scopes.findIndex((it) => it.description === "Module");
+  if (module >= 0) return scopes.slice(0, module);
+  return scopes.slice(0, scopes.findLastIndex((it) => !AROUND_MODULE.test(it.description)) + 1);
+}
+
+/** Whether a scope is that of an enclosing function, and not the top level of a module. */
+export function isCaptured(scope: Scope, scopes: Scope[]): boolean {
+  // The outermost function may be the one around a module.
+  const inner = scopes.filter((it) => it.description !== "Script").slice(0, -1);
+  return scopes.indexOf(scope) <= inner.findLastIndex((it) => it.description.startsWith("Closure"));
+}
