@@ -16,6 +16,7 @@ import library
 """
 PYDANTIC = "from pydantic import *\n"
 LIBRARY = """
+import functools, types
 url = None
 class BaseSettings: pass
 class Agent:
@@ -27,6 +28,12 @@ def table(name):
         kind.__table__ = Step(name)
         return kind
     return decorate
+def aggregate(how):
+    return lambda inner: functools.wraps(inner)(lambda: how(inner()))
+def even(it): pass
+def odd(it): pass
+def negate(inner): return lambda it: not inner(it)
+config = types.ModuleType("library.config")
 """
 USE = "\n@tool(pure=True)\ndef f(): return A"
 KEYED = "\n@tool(pure=True, key=None)\ndef f(): return A"
@@ -107,8 +114,37 @@ FOLLOWED = {
     "# pkg/__init__.py\n" + VERSIONED + "# pkg/text.py\n" + VERSIONED,
     "default of an attribute": "V = «None|1»\nclass A:\n b = V\n def c(self): self.b = 2" + USE,
     "name like a secret": "A = 'hf_wikitext_103_«train|valid»_split'" + USE,
+    "state of a Decimal": "import decimal\nclass B(decimal.Decimal): pass\nA = B(1)\nA.b = «1|2»"
+    + USE,
+    "order of a key": "f = tool(pure=True, key=[{«'a': 1, 'b': 2|'b': 2, 'a': 1»}])(lambda: 1)",
+    "order in a versioned key": "@tool(pure=True, version=1, key={«1: 1, 2: 2|2: 2, 1: 1»})\n"
+    "def f(): pass",
+    "lambda with a version": "f = tool(pure=True, version=1)(lambda: «1|2»)",
+    "wrapper without wraps": "def timed(inner):\n def wrapper(): return inner()\n return wrapper\n"
+    "def «a|b»(): pass\nf = tool(pure=True, version=1, key=None)(timed(«a|b»))",
+    "annotation of an inner function": "class B: a = «1|2»\ndef A():\n def b(c: 'B'): pass" + USE,
+    "constant in such an annotation": "V = «1|2»\ndef A():\n def b(c: 'Annotated[int, V]'): pass"
+    + USE,
+    "text in a local class": "class B: a = «1|2»\ndef A():\n class C: b: list['B']" + USE,
+    "text in an alias": "A = list['B']\nB = typing.Optional['C'] | A\nclass C: a = «1|2»" + USE,
+    "attribute of a cache": "B = functools.cache(lambda: 1)\nB.text = «1|2»\n"
+    "def A(): return [it.text for it in (B,)], B.cache_info()" + USE,
+    "attribute of a dispatcher": "B = functools.singledispatch(lambda it: 1)\nB.text = «1|2»\n"
+    "def A(): return B.text, B.register" + USE,
+    "special attribute of a function": "def A(): pass\nA.__prompt__ = «1|2»" + USE,
+    "setting in a submodule": "library.config.B = «1|2»\ndef A(): return library.config.B" + USE,
+    "function in a decorator": "@library.aggregate(library.«even|odd»)\ndef A(): pass" + USE,
+    "function in a closure": "A = library.negate(library.«even|odd»)" + USE,
+    "order of a module": "import pkg as A" + USE + "\n# pkg/__init__.py\n«a = b|b = a» = 1",
+    "docstring of a module": "import pkg as A" + USE + "\n# pkg/__init__.py\n'«a|b»'",
+    "docstring of an enum": "class A(enum.Enum):\n 'An enumeration of «a|b».'\n B = 1" + USE,
 }
 KEPT = {
+    "order of a shared key": "B = {«'a': 1, 'b': 2|'b': 2, 'a': 1»}\n"
+    "f = tool(pure=True, version=1, identity='a', key=B)(lambda: 1)",
+    "named lambda with a version": "f = tool(pure=True, version=1, name='a')(lambda: «1|2»)",
+    "text like a constant's name": "V = «1|2»\ndef A(): return 'V'" + USE,
+    "unnamed attribute of a cache": "A = functools.cache(lambda: 1)\nA.calls = [«1|2»]" + USE,
     "secret in a class": "class A: token = 'sk-«a|b»0123456789abcdef', 1" + USE,
     "comment in a class": "class A:\n # «a|b»\n b = 1" + USE,
     "cached instances": "class B: pass\nA = {«|1: B()»}\n"
@@ -121,7 +157,22 @@ KEPT = {
     "mutable behind an annotation": "B = {}\nclass C:\n def b(self): return B\n"
     "def A(a: C): pass" + USE,
 }
+# These edits count, except on a tape.
+LOCAL = [
+    "PAD_TOKEN = «None|''»\ndef A(): return PAD_TOKEN" + USE,
+    "«|library.even = lambda it: 1»\ndef A(): return library.even(1)" + USE,
+    "library.config.b = lambda: «1|2»\ndef A(): return library.config.b()" + USE,
+    (
+        "@dataclass\nclass B: pass\nb = B()\nb._token = 'ghp_' + «'a'|'b'» * 36\n"
+        "f = tool(pure=True, key=b)(lambda: 1)"
+    ),
+]
 WARNED = [
+    ("A", "import operator\nA = list[Annotated[int, operator.itemgetter(1)]]" + USE),
+    (
+        "the inputs of the tools in its threads or processes",
+        "b = tool(lambda call: 1)\ndef A(): threading.Thread(target=b)" + USE,
+    ),
     ("B", "B = {}\nclass A:\n def b(self): return B\n@tool(pure=True)\ndef f() -> A: return A()"),
     ("B", "B = []\n@dataclass\nclass A: a: list = field(default_factory=lambda: B)" + USE),
     ("B", "B = {}\nb = lambda: B\nc = lambda: b()\nA = (tool(b), lambda: (lambda: c)())" + USE),
@@ -150,12 +201,14 @@ CHANGED = [
         "A.register(int, lambda it: 2)",
     ),
     ("B = []\n@dataclass\nclass A: a: list = field(default_factory=B.copy)" + USE, "B.append(1)"),
+    (PYDANTIC + "B = []\nclass A(BaseModel): a: list = B" + USE, "B.append(1)"),
+    ("B = functools.cache(lambda: 1)\ndef A(): return B.text" + USE, "B.text = 1"),
     ("class A(enum.Enum): B = {'b': []}" + USE, "A.B.value['b'].append(1)"),
 ]
 
 
-def key_of(source: str, side: int = 1) -> tuple[object, list[str]]:
-    """The key of the tool `f` on a tape, and the names in its warning."""
+def key_of(source: str, side: int = 1, is_taped: bool = True) -> tuple[object, list[str]]:
+    """The key of the tool `f`, and the names in its warning."""
     source = re.sub("«(.*?)[|](.*?)»", lambda it: it[side], source)
     parts = ["edited.py", *re.split(r"^# (\S+\.py)$", HEAD + source, flags=re.MULTILINE)]
     for name, text in zip(parts[::2], parts[1::2], strict=True):
@@ -165,8 +218,9 @@ def key_of(source: str, side: int = 1) -> tuple[object, list[str]]:
         sys.modules.pop(name, None)
     importlib.invalidate_caches()
     identity = importlib.import_module("edited").f.__evalmesh_tool__.identity
-    unfollowed = [] if identity.given.has_key else identity.code().unfollowed
-    return (identity.text(is_taped=True), identity.keys), unfollowed
+    code = identity.code()
+    unfollowed = code.unfollowed if code and not identity.given.has_key else []
+    return (identity.text(is_taped), identity.keys), unfollowed
 
 
 @pytest.fixture(autouse=True)
@@ -185,6 +239,12 @@ def test_an_edit_changes_the_key_if_it_can_change_the_result(name):
     source = (FOLLOWED | KEPT)[name]
     (old, warned), (new, _), (again, _) = (key_of(source, side) for side in (1, 2, 1))
     assert (old != new, again, warned) == (name in FOLLOWED, old, [])
+
+
+@pytest.mark.parametrize("source", LOCAL)
+def test_what_differs_in_a_replay_counts_only_without_a_tape(source):
+    assert key_of(source, 1) == key_of(source, 2)
+    assert key_of(source, 1, is_taped=False) != key_of(source, 2, is_taped=False)
 
 
 @pytest.mark.parametrize(("source", "change"), CHANGED)

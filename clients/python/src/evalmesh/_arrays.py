@@ -112,11 +112,23 @@ def _plain_series(column: Any) -> Any:
 
 
 def _of_labels(table: Any) -> Any:
-    return table.index, table.attrs, table.flags.allows_duplicate_labels
+    labels = (table.index, table.attrs, table.flags.allows_duplicate_labels)
+    added = {name: it for name, it in sorted(vars(table).items()) if _is_added(table, name)}
+    return (*labels, added) if added else labels
+
+
+def _is_added(table: Any, name: str) -> bool:
+    """Whether an attribute is not one that all tables have, such as the `name` of a group."""
+    is_internal = name == "_attrs" or name in table._internal_names_set
+    return not is_internal and not hasattr(type(table), name)
 
 
 def _labelled(table: Any, labels: Any) -> Any:
-    table.index, table.attrs, table.flags.allows_duplicate_labels = labels
+    table.index, table.attrs, table.flags.allows_duplicate_labels, *added = labels
+    for name, value in added[0].items() if added else ():
+        if not _is_added(table, name):
+            raise TypeError(f"{name} is not an attribute that can be stored")
+        vars(table)[name] = value
     return table
 
 

@@ -46,6 +46,12 @@ class Bindings:
             for item in items:
                 self.content(item)
 
+    def extend(self, other: "Bindings") -> None:
+        self._items += other._items
+        self._attributes += other._attributes
+        self._sizes += other._sizes
+        self._contents += other._contents
+
     def hold(self) -> bool:
         """Whether all are bound as they were."""
         # Each hit runs this, so the common case makes no call of `_is`.

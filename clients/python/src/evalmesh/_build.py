@@ -13,7 +13,7 @@ from collections import abc
 from typing import Any, NamedTuple
 
 from . import _codecs
-from ._values import SCALARS, SETS, TIMES, UNSET, encode, field_names, is_model, is_text
+from ._values import ARGS, SCALARS, SETS, TIMES, UNSET, encode, field_names, is_model, is_text
 
 
 class How(NamedTuple):
@@ -173,7 +173,11 @@ def _restore(kind: Any, fields: dict[str, Any], hidden: dict[str, Any]) -> Any:
     else:
         if missing := set(field_names(kind)) - fields.keys():
             raise TypeError(f"{kind.__qualname__} needs {', '.join(sorted(missing))}")
-        record, attributes = object.__new__(kind), fields | attributes
+        attributes = fields | attributes
+        if issubclass(kind, BaseException):
+            record = BaseException.__new__(kind, *attributes.pop(ARGS, ()))
+        else:
+            record = object.__new__(kind)
     for name, item in attributes.items():
         if name.startswith("__"):
             raise TypeError(f"{name} is not an attribute that can be stored")

@@ -70,7 +70,7 @@ class Call:
         return random.random()
 
     def ask(self, tool: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Calls another tool from another thread. In the tool's own thread, just call it."""
+        """Calls another tool from another thread. Its own thread and executors just call it."""
         context = self._context()
         result = context.run(tool, *args, **kwargs)
         return typing.cast(T, _variants.continue_in(context[_variants.current], result))

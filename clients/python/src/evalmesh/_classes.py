@@ -23,7 +23,6 @@ from ._values import attributes, is_model
 if TYPE_CHECKING:
     from ._walk import Walk, Way
 
-ALIASES = (types.GenericAlias, types.UnionType)
 NATIVE = (types.MethodDescriptorType, types.WrapperDescriptorType, types.MethodWrapperType)
 ZONE = datetime.tzinfo
 _SLOTS = (types.MemberDescriptorType, types.GetSetDescriptorType)
@@ -43,7 +42,7 @@ _DERIVED = ("annotation", "alias_priority", "wrapped_property", "return_type")
 
 
 def describe(walk: "Walk", kind: type, way: "Way") -> str:
-    # Definitions are lists and dictionaries too, but nobody changes them.
+    # Definitions are lists and dictionaries too, of which only the defaults may change.
     whole = dataclasses.replace(way, by_content=True, is_quiet=True)
     bases = [it for it in kind.__bases__ if walk.has_code or walk.home.has_class(it)]
     # A library's metaclass follows from the bases, and Python has renamed that of enums.
@@ -61,6 +60,8 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
             walk.follow_globals(vars(sys.modules[kind.__module__]), settings)
         texts.append(walk.texts.describe(source))
         texts.append(walk.values(_definitions(kind), way.to(way.name, by_content=True)))
+        for default in _defaults(kind):
+            walk.bindings.content(default)
         own = vars(kind)
         for name in walk.bindings.names(own):
             if _is_written(walk, kind, name, own[name]):
@@ -112,7 +113,7 @@ def resolve(
 def _definitions(kind: Any) -> dict[str, Any]:
     """The order and settings of the fields. Models are shown the docstring of a class."""
     text = vars(kind).get("__doc__")
-    is_written = isinstance(text, str) and not text.startswith((f"{kind.__name__}(", "An enumer"))
+    is_written = isinstance(text, str) and not _is_generated_doc(kind, text)
     found: dict[str, Any] = {"doc": inspect.cleandoc(text) if is_written else None}
     if is_model(kind):
         private = {
@@ -142,6 +143,20 @@ def _definitions(kind: Any) -> dict[str, Any]:
             for name, it in methods.items()
         }
     return found
+
+
+def _is_generated_doc(kind: type, text: str) -> bool:
+    if dataclasses.is_dataclass(kind) or issubclass(kind, tuple):
+        return text.startswith(f"{kind.__name__}(") and text.endswith(")")
+    return text == "An enumeration."
+
+
+def _defaults(kind: Any) -> list[Any]:
+    """Those of its fields. A global may be the same list, which the program then changes."""
+    if is_model(kind):
+        fields = [*kind.model_fields.values(), *kind.__private_attributes__.values()]
+        return [it.default for it in fields]
+    return list(vars(kind).get("_field_defaults", {}).values())
 
 
 def _is_special(name: str) -> bool:
@@ -188,8 +203,12 @@ def _is_generated(function: types.FunctionType) -> bool:
 
 
 def annotation(walk: "Walk", hint: Any, way: "Way") -> str:
-    whole = dataclasses.replace(way, by_content=True, is_quiet=True)
+    whole = dataclasses.replace(way, by_content=True, is_quiet=way.is_quiet or way.is_signature)
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if origin is not typing.Literal:
+        # The others of `Annotated` are not types.
+        inner = arguments[:1] if origin is typing.Annotated else arguments
+        walk.follow_hints([getattr(hint, "__forward_arg__", None), *inner])
     if origin is typing.Union or origin is types.UnionType:
         return f"one of {walk.value(arguments, whole)}"
     if origin is typing.Annotated:

@@ -18,12 +18,14 @@ SECRET = "\0secret"
 
 
 class Texts:
-    def __init__(self, root: str | None) -> None:
+    def __init__(self, root: str | None, hides_secrets: bool = True) -> None:
+        self._hides_secrets = hides_secrets
         self._root = root and root != os.sep and re.compile(re.escape(root) + r"(?![\w.-])")
         door = os.environ.get("EVALMESH_API_URL")
         self._replaced = {}
         for name, value in sorted(os.environ.items(), key=lambda it: -len(it[1])):
-            if _SECRET_VARIABLE.search(name.upper()) and len(value) >= _MIN_SECRET:
+            is_secret = _SECRET_VARIABLE.search(name.upper()) and len(value) >= _MIN_SECRET
+            if is_secret and hides_secrets:
                 self._replaced[value] = SECRET
             elif door and value.startswith(door):
                 # The address of the model proxy is another one in each run.
@@ -33,6 +35,8 @@ class Texts:
 
     def is_secret(self, name: str, value: object) -> bool:
         """Whether a variable holds a secret of the environment, or would if that were set."""
+        if not self._hides_secrets:
+            return False
         if value is None or (type(value) is str and (not value or value in self._replaced)):
             return bool(_SECRET_VARIABLE.search(name.upper()))
         return False
@@ -46,7 +50,8 @@ class Texts:
             # A password such as "postgres" would hide the edits of a prompt.
             if not value.isalpha():
                 text = text.replace(value, replacement)
-        text = _KEY_SHAPE.sub(SECRET, text)
+        if self._hides_secrets:
+            text = _KEY_SHAPE.sub(SECRET, text)
         if self._root:
             text, count = self._root.subn("\0root", text)
             self.has_root |= count > 0

@@ -3,6 +3,8 @@
 import contextlib
 import copy
 import dataclasses
+import decimal
+import enum
 import inspect
 import json
 import os
@@ -13,17 +15,18 @@ from collections import abc
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 
-from . import _classes, _codecs, _results, _variants
+from . import _classes, _codecs, _kinds, _results, _source, _variants
 from ._call import Call
 from ._errors import Error, warn_once
 from ._identity import Code, Given, HiddenState, Identity
-from ._values import encode, hidden, no_note, snapshot, to_json
+from ._values import encode, hidden, in_order, no_note, snapshot, to_json
 
 T = TypeVar("T")
 
 Policy = Literal["normal", "read-only", "write-only", "disabled", "replay", "once"]
 NO_KEY: Any = ...
 _CLASSES = ("pure", "observed", "volatile", "effectful")
+_DECIMAL_DEFAULTS = (28, decimal.ROUND_HALF_EVEN)
 _STREAMS = (abc.Iterator, abc.Iterable, abc.AsyncIterator, abc.AsyncIterable)
 
 
@@ -115,13 +118,19 @@ class Definition:
         self._derived: _variants.Variant | None = None
         self._hints: dict[str, Any] | None = None
         self._read_signature(set(ignore))
-        given = Given(
-            identity, version, key is not NO_KEY, not {"volatile", "effectful"} & {*chosen}
-        )
+        is_memoised = not {"volatile", "effectful"} & {*chosen}
+        given = Given(identity, version, key is not NO_KEY, is_memoised, name is not None)
+        # The classes that were searched for numbered enums, and `None` for the annotations.
+        self._searched: set[type | None] = set()
         self.identity = Identity(
             function, inner, given, self.signature, self.keyed, key if has_keys else None
         )
         self._former_keys = [encode(key, not self.is_shared, no_note)] if has_keys else []
+        if self.identity.has_namesake():
+            warn_once(
+                f"the tool `{self.name}` is defined twice with one `version`, so both functions "
+                "share their answers; give each its own `name`"
+            )
         needs_key = version is not None and given.is_memoised and not given.has_key
         if needs_key and (captured := self.identity.captured()):
             warn_once(
@@ -151,6 +160,7 @@ class Definition:
         optional = [it.name for it in parameters if it.default is not it.empty]
         self._fillable = [it for it in optional if is_decorated and it not in ignored]
         self._plain_count = len(parameters) if is_plain else None
+        self._may_shift = bool(ignored) and _may_shift(self.function, list(signature.parameters))
 
     def with_options(self, options: Options) -> "Definition":
         if unknown := options.keys() - Options.__annotations__.keys():
@@ -196,17 +206,20 @@ class Definition:
         """For the key of a tool that uses this one: a label, the function unless a version stands
         for it, and whether there is a key."""
         given = self.identity.given
-        origin = given.identity if given.version is None else self.identity.base
+        origin = (
+            given.identity if given.version is None else self.identity.base + self.identity.parts
+        )
         label = [self.name, origin, given.version, self.options.get("sample", 0)]
         function = self.function if given.version is None else None
-        return to_json([*label, _in_order(self.identity.keys)]), function, given.has_key
+        return to_json([*label, in_order(self.identity.keys)]), function, given.has_key
 
     def request(self, args: tuple[Any, ...], kwargs: dict[str, Any], is_taped: bool) -> Request:
         """A call, without its directory, variables and parent. `is_taped` is for the caller."""
         body = with_environment(self.fields | self.options)
         body["keys"] = self.identity.keys
         code = self.identity.code()
-        body["identity"] = self.identity.text_of(code, is_taped or "tape" in body)
+        is_taped = is_taped or "tape" in body
+        body["identity"] = self.identity.text_of(code, is_taped)
         objects: list[Any] = []
         values = self._keyed_values(args, kwargs)
         body["arguments"] = self._arguments(values, objects.append)
@@ -214,22 +227,67 @@ class Definition:
         classes = self._code_of_classes([*objects, *receiver]) if objects or receiver else {}
         codes = list(classes.values())
         if codes:
-            body["keys"] = [*body["keys"], {"@classes": sorted(it.digest for it in codes)}]
+            body["keys"] = [*body["keys"], {"@classes": sorted(it.text(is_taped) for it in codes)}]
         if code:
             codes.append(code)
-        self._warn_of_unfollowed([name for it in codes for name in it.unfollowed])
+        if codes:
+            self._check_code(body, codes, is_taped)
+            if any(it.has_decimals for it in codes) or decimal.Decimal in map(type, objects):
+                _add_decimal_context(body)
+        if self.identity.given.keeps_keys and self.identity.given.is_memoised:
+            self._warn_of_numbered_enums(objects)
+        if self._may_shift and self.identity.given.is_memoised:
+            self._check_positions(body, args, kwargs)
+        if self._fillable:
+            self._add_omitted(body, args, kwargs)
+        if objects and self.identity.given.is_memoised:
+            self._add_hidden_state(body, values, objects, classes, is_taped)
+        root = self.identity.home.root if any(it.has_root for it in codes) else None
+        return Request(body, root, list(classes))
+
+    def _check_code(self, body: dict[str, Any], codes: list[Code], is_taped: bool) -> None:
+        unfollowed = [name for it in codes for name in it.unfollowed]
+        if self.fields["class"] != "observed" and any(it.has_draws for it in codes):
+            unfollowed.append("the seed of its random numbers")
+        self._warn_of_unfollowed(unfollowed)
         if outdated := [name for it in codes for name in it.outdated]:
             self._disable(
                 body,
                 f"the cache of {', '.join(outdated)} has results of code or constants that have "
                 "changed since; call its `cache_clear()`",
             )
-        if self._fillable:
-            self._add_omitted(body, args, kwargs)
-        if objects and self.identity.given.is_memoised:
-            self._add_hidden_state(body, values, objects, classes)
-        root = self.identity.home.root if any(it.has_root for it in codes) else None
-        return Request(body, root, list(classes))
+        if not is_taped and (unknown := [name for it in codes for name in it.unknown]):
+            self._disable(body, f"it uses {', '.join(unknown)}")
+
+    def _warn_of_numbered_enums(self, objects: list[Any]) -> None:
+        """Such a tool must keep its keys and results, which have only the numbers."""
+        kinds = {None, *(type(it) for it in objects if isinstance(it, enum.Enum))}
+        for kind in kinds - self._searched:
+            self._searched.add(kind)
+            hints = [kind] if kind else [*map(self._hint, [*self.keyed, "return"])]
+            for name in self.identity.numbered_enums(hints):
+                warn_once(
+                    f"the tool `{self.name}` has an `identity` and a `version`, so it knows the "
+                    f"members of {name} only by number; replace `auto()` with their values"
+                )
+
+    def _check_positions(
+        self, body: dict[str, Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        """If a decorator inserts an argument, `ignore` would leave out one of the caller's."""
+        ignored = [
+            it for it in self.signature.bind_partial(*args).arguments if it not in self.keyed
+        ]
+        try:
+            self.signature.bind(None, *args, **kwargs)
+        except TypeError:
+            return  # there is no room for another argument
+        if ignored:
+            self._disable(
+                body,
+                f"its decorator may insert arguments, so that it is not known which is "
+                f"`{ignored[0]}`; pass that by keyword, or put `tool` below the decorator",
+            )
 
     def has_changed(self, body: dict[str, Any], is_taped: bool) -> bool:
         """Whether the code or the `key` is no longer that of a request."""
@@ -287,14 +345,19 @@ class Definition:
         self, body: dict[str, Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
         given = self.identity.given
-        if not given.is_memoised or (self.is_shared and given.version is not None):
+        if not given.is_memoised or given.keeps_keys:
             return
         passed = self.signature.bind(*args, **kwargs).arguments
         if omitted := [it for it in self._fillable if it not in passed]:
             body["keys"] = [*body["keys"], {"@omitted": omitted}]
 
     def _add_hidden_state(
-        self, body: dict[str, Any], values: list[Any], objects: list[Any], walked: dict[type, Code]
+        self,
+        body: dict[str, Any],
+        values: list[Any],
+        objects: list[Any],
+        walked: dict[type, Code],
+        is_taped: bool,
     ) -> None:
         """It is a key and no argument, so that a tape does not show it."""
         # Arguments have only the names of their classes.
@@ -307,7 +370,7 @@ class Definition:
         has_namesakes = len({it.__qualname__ for it in modules}) < len(modules)
         if not has_namesakes and not any(map(hidden, objects)):
             return
-        state = HiddenState(self.identity)
+        state = HiddenState(self.identity, is_taped)
 
         def note(value: Any) -> str:
             return state.digest(value) + (modules.get(type(value), "") if has_namesakes else "")
@@ -353,7 +416,7 @@ class Definition:
                 # A lone surrogate has no plain form.
                 json.dumps(plain, ensure_ascii=False, default=len).encode()
                 implied = encode(_results.load(plain, self._hint(name)), named=True)
-                if _in_order(implied) == _in_order(named):
+                if in_order(implied) == in_order(named):
                     return plain
         return named
 
@@ -383,14 +446,24 @@ class Definition:
         return _results.store(value, self._result_hint(is_item))
 
 
-def _in_order(data: Any) -> Any:
-    """An encoded value with its sets sorted."""
-    if type(data) is list:
-        return [_in_order(item) for item in data]
-    if type(data) is not dict:
-        return data
-    inner = {key: _in_order(item) for key, item in data.items()}
-    return {"$set": sorted(inner["$set"], key=to_json)} if inner.keys() == {"$set"} else inner
+def _add_decimal_context(body: dict[str, Any]) -> None:
+    context = decimal.getcontext()
+    if (context.prec, context.rounding) != _DECIMAL_DEFAULTS:
+        body["keys"] = [*body["keys"], {"@decimal": [context.prec, context.rounding]}]
+
+
+def _may_shift(function: Any, parameters: list[str]) -> bool:
+    """Whether a decorator may pass a positional argument to another parameter than it seems."""
+    layer = getattr(function, "__func__", function)
+    while hasattr(layer, "__wrapped__"):
+        if inspect.isfunction(layer):
+            package = layer.__globals__.get("__name__", "").partition(".")[0]
+            is_neutral = package in (*_kinds.NEUTRAL_PACKAGES, __package__)
+            names = ["self", *parameters] if inspect.ismethod(function) else parameters
+            if not is_neutral and not _source.keeps_positions(layer.__code__, names):
+                return True
+        layer = layer.__wrapped__
+    return False
 
 
 def with_environment(request: dict[str, Any]) -> dict[str, Any]:

@@ -2,8 +2,10 @@
 
 import collections
 import contextvars
+import functools
 import gc
 import logging
+import sys
 import threading
 import types
 from typing import Any
@@ -49,6 +51,21 @@ def code_in(value: Any, home: Home) -> list[Any]:
         if depth < _MAX_DEPTH and not is_class and not _is_running(kind):
             pending += [(it, depth + 1) for it in _parts(item)]
     return sorted(found, key=lambda it: getattr(it, "__qualname__", it.__name__))
+
+
+def is_stand_in(value: Any, home: Home) -> bool:
+    """Whether a callable that was found in a library is the project's."""
+    if type(value) is functools.partial:
+        return is_stand_in(value.func, home)
+    if type(value) is types.MethodType:
+        return is_stand_in(value.__func__, home)
+    if type(value) is types.FunctionType:
+        names = value.__globals__
+    else:
+        kind = value if issubclass(type(value), type) else type(value)
+        names = getattr(sys.modules.get(str(kind.__module__)), "__dict__", {})
+    # Libraries generate code too, which has no file.
+    return ("__file__" in names or names.get("__name__") == "__main__") and home.has(names)
 
 
 def _parts(value: Any) -> list[Any]:

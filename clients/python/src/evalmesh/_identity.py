@@ -1,25 +1,29 @@
 """What tells one function from another in keys, and what a key needs to know of arguments."""
 
 import contextlib
+import enum
+import hashlib
 import inspect
 import os
 import sys
 import types
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from . import _classes, _former
+from . import _classes, _former, _kinds, _source
 from ._bindings import Bindings
 from ._constants import Texts
 from ._errors import warn_once
 from ._project import Home
-from ._values import FIELDS, SCALARS, UNIT, UNSET, encode, hidden, to_json
+from ._values import ARGS, FIELDS, NAME, SCALARS, UNIT, UNSET, encode, hidden, in_order, to_json
 from ._walk import Walk, Way
 
 # For each function with `functools.cache`, and each project: the digest of the code that has
 # filled the cache. It is empty if several have.
 _filled_by: weakref.WeakKeyDictionary[Any, dict[str | None, str]] = weakref.WeakKeyDictionary()
+# The latest function of each tool with a `version` and no `name` or `identity`.
+_versioned: weakref.WeakValueDictionary[object, Any] = weakref.WeakValueDictionary()
 
 
 class Code(NamedTuple):
@@ -31,6 +35,15 @@ class Code(NamedTuple):
     bindings: Bindings
     outdated: list[str]
     """The names of the functions whose `functools.cache` has results of other code."""
+    local: str = ""
+    """What follows the digest without a tape; see `_walk`."""
+    unknown: Sequence[str] = ()
+    """The names of what keeps a call without a tape from being cached."""
+    has_decimals: bool = False
+    has_draws: bool = False
+
+    def text(self, is_taped: bool) -> str:
+        return self.digest if is_taped else self.digest + self.local
 
 
 class Given(NamedTuple):
@@ -40,6 +53,12 @@ class Given(NamedTuple):
     version: int | None
     has_key: bool
     is_memoised: bool
+    has_name: bool
+
+    @property
+    def keeps_keys(self) -> bool:
+        """Whether the keys are the same in all releases and languages."""
+        return self.identity is not None and self.version is not None
 
 
 class Identity:
@@ -59,11 +78,32 @@ class Identity:
         self._signature, self._keyed = signature, keyed
         self.base = _path(inner) if given.identity is None else given.identity
         self.home = Home(inner.__globals__)
+        self.parts = ""
+        """With a `version`, what tells the function from others of its qualified name."""
+        if given.identity is None and given.version is not None and given.is_memoised:
+            self.parts = _parts(inner, given.has_name)
         self._source_hash = ""
+        # The digest of the `key` with the secrets that its objects hide, if they hide any.
+        self._secrets = ""
         self._walked: dict[type | None, Code] = {}
         self._key = key
         self._keys = [] if key is None else self._encode_key()
         self._keys_text = to_json(self._keys)
+
+    def has_namesake(self) -> bool:
+        """Whether another `def` in the same run of its file has made a tool with the same keys."""
+        given, code = self.given, self._inner.__code__
+        if given.version is None or given.identity or given.has_name or not given.is_memoised:
+            return False
+        # A reload, or a cell of a notebook that runs again, is an edit.
+        run = (id(self._inner.__globals__.get("__spec__")), code.co_filename)
+        place = (*run, self.base, self.parts, given.version, self._keys_text)
+        other, _versioned[place] = _versioned.get(place), self._inner
+        if other is None or other.__globals__ is not self._inner.__globals__:
+            return False
+        return os.path.isfile(code.co_filename) and _source.bytecode(
+            other.__code__
+        ) != _source.bytecode(code)
 
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_walked": {}}
@@ -76,7 +116,7 @@ class Identity:
         keys = self._encode_key()
         if (text := to_json(keys)) == self._keys_text:
             return self._keys
-        if self.given.identity is not None and self.given.version is not None:
+        if self.given.keeps_keys:
             # Such a tool keeps its keys in all releases.
             warn_once(
                 f"the `key` of `{self._inner.__name__}` has changed, but a tool with an `identity` "
@@ -87,7 +127,16 @@ class Identity:
         return self._keys
 
     def _encode_key(self) -> list[Any]:
-        return [encode(self._key, self.given.identity is None, HiddenState(self).digest)]
+        is_named, state = self.given.identity is None, HiddenState(self, is_taped=True)
+        key = encode(self._key, is_named, state.digest)
+        if self.given.keeps_keys:
+            return [key]
+        if state.is_used:
+            whole = encode(self._key, is_named, HiddenState(self, is_taped=False).digest)
+            self._secrets = "" if whole == key else f" +{_digest(whole)}"
+        # The node sorts dictionaries, but the order of a table of rules matters.
+        orders = _orders(in_order(key))
+        return [key, {"@order": _digest(orders)}] if orders else [key]
 
     def text(self, is_taped: bool) -> str:
         """The identity as the code is now."""
@@ -99,7 +148,8 @@ class Identity:
             return text
         if self.given.identity is None and (place := self.home.name(is_taped)):
             text += f" in {place}"
-        return f"{text} ={code.digest}" if code else text
+        text += self.parts if is_taped else self.parts + self._secrets
+        return f"{text} ={code.text(is_taped)}" if code else text
 
     def of_nested(self, is_taped: bool) -> str:
         """With what the signature adds to the key of a call, or leaves out of it."""
@@ -113,7 +163,7 @@ class Identity:
             elif parameter.default is not parameter.empty:
                 # A call that uses such a default is refused.
                 with contextlib.suppress(TypeError, RecursionError):
-                    default = encode(parameter.default, True, HiddenState(self).digest)
+                    default = encode(parameter.default, True, HiddenState(self, is_taped).digest)
                     implied.append(f" {name}={to_json(default)}")
         return self.text(is_taped) + "".join(implied)
 
@@ -163,8 +213,34 @@ class Identity:
             if helper.has_inputs:
                 # Only the call that fills the cache gets the inputs of that tool.
                 unfollowed.append(f"the cache of {helper_name}")
-        digest = "" if is_empty else digest
-        return Code(digest, unfollowed, walk.texts.has_root, walk.bindings, outdated)
+        if walk.has_inputs and walk.mentioned & _kinds.WORKERS and "ask" not in walk.mentioned:
+            unfollowed.append("the inputs of the tools in its threads or processes")
+        local, unknown = "", list(walk.unknown)
+        if walk.local and has_code:
+            other = Walk(self.home, texts=walk.texts)
+            roots = [(it, Way(name)) for name, it in sorted(walk.local.items())]
+            local = "+" + other.digest([(tuple(sorted(walk.local)), Way("")), *roots])
+            walk.bindings.extend(other.bindings)
+            unknown += [
+                f"a stand-in for a library's function, with {it}" for it in other.unfollowed
+            ]
+        return Code(
+            "" if is_empty else digest,
+            unfollowed,
+            walk.texts.has_root,
+            walk.bindings,
+            outdated,
+            local,
+            unknown,
+            walk.has_decimals and has_code,
+            walk.has_draws and "seed" not in walk.mentioned,
+        )
+
+    def numbered_enums(self, hints: list[Any]) -> list[str]:
+        """The enums in these annotations whose values depend on the order of their members."""
+        walk = Walk(self.home, has_code=False)
+        walk.digest((it, Way("", by_content=True, is_quiet=True)) for it in hints)
+        return [it.__name__ for it in walk.enums if _is_numbered(it)]
 
     def _is_outdated(self, cache: Any, digest: str) -> bool:
         digests, root = _filled_by.setdefault(cache, {}), self.home.root
@@ -200,7 +276,9 @@ class Identity:
 class HiddenState:
     """Hashes what the objects in the arguments of one call, or in a `key`, hide."""
 
-    def __init__(self, identity: Identity) -> None:
+    def __init__(self, identity: Identity, is_taped: bool) -> None:
+        """A tape must replay with other secrets, so there they do not count."""
+        self._is_taped = is_taped
         self._home, self._given = identity.home, identity.given
         self.unknown: list[str] = []
         """The names of what it had to leave out."""
@@ -208,12 +286,20 @@ class HiddenState:
         # The objects of a long list often have the same state. It is kept, so that ids stay unique.
         self._known: dict[object, tuple[str, object]] = {}
 
+    @property
+    def is_used(self) -> bool:
+        return bool(self._known)
+
     def digest(self, value: Any) -> str:
         state, kind = hidden(value), type(value)
+        if self._given.version is None or self._given.keeps_keys:
+            # The code of the enum is in the key, or other languages know only the value.
+            state.pop(NAME, None)
         if self._given.identity is not None:
             # Other languages set all fields, and have neither units nor names in tuples.
             state.pop(UNSET, None)
             state.pop(UNIT, None)
+            state.pop(ARGS, None)
             if FIELDS in state and _is_declared(kind):
                 del state[FIELDS]
         if not state:
@@ -226,12 +312,55 @@ class HiddenState:
             ),
         )
         if same not in self._known:
-            self._texts = self._texts or Texts(self._home.root)
+            self._texts = self._texts or Texts(self._home.root, hides_secrets=self._is_taped)
             walk = Walk(self._home, self._given.version is None, self._texts)
             name = kind.__qualname__
             self._known[same] = walk.digest([(state, Way(name, by_content=True))]), state
             self.unknown += [it for it in walk.unfollowed if it.startswith(f"{name}.")]
         return self._known[same][0]
+
+
+def _digest(data: Any) -> str:
+    return hashlib.sha256(to_json(in_order(data)).encode()).hexdigest()[:32]
+
+
+def _orders(data: Any) -> list[list[Any]]:
+    """The keys of each dictionary with several entries in an encoded value."""
+    if type(data) is list:
+        return [order for item in data for order in _orders(item)]
+    if type(data) is not dict:
+        return []
+    names = [it for it in data if it not in ("@type", "@hidden")]
+    if names == ["$map"]:
+        names = [name for name, _ in data["$map"]]
+    inner = _orders(list(data.values()))
+    return [names, *inner] if len(names) > 1 else inner
+
+
+def _is_numbered(kind: Any) -> bool:
+    members: list[enum.Enum] = list(kind.__members__.values())
+    has_numbers = any(type(it.value) is int for it in members)
+    return has_numbers and "auto()" in _source.outline(kind).text
+
+
+def _parts(function: types.FunctionType, has_name: bool) -> str:
+    """A lambda has only its text, and a wrapper without `functools.wraps` what it has captured."""
+    found = [function]
+    for outer in found:
+        for cell in outer.__closure__ or () if "<locals>" in outer.__qualname__ else ():
+            with contextlib.suppress(ValueError):  # the variable is not assigned yet
+                if not inspect.isroutine(held := cell.cell_contents):
+                    continue
+                inner = inspect.unwrap(getattr(held, "__func__", held))
+                if inspect.isfunction(inner) and inner not in found:
+                    found.append(inner)
+    texts = [
+        _source.text(it.__code__, it.__globals__) if it.__name__ == "<lambda>" else _path(it)
+        for it in found
+    ]
+    # A `name` stands for all that.
+    is_plain = has_name or texts == [_path(function)]
+    return "" if is_plain else f" ~{_digest(texts)}"
 
 
 def _is_declared(kind: type) -> bool:

@@ -1,8 +1,14 @@
-"""Tells the kinds of values apart for a walk; see `_walk`. Nothing here has state."""
+"""Tells the kinds of values apart for a walk; see `_walk`. It knows no tool."""
 
 import dataclasses
+import functools
+import hashlib
+import importlib.machinery
+import inspect
+import os
 import re
 import sys
+import time
 import types
 import typing
 from typing import Any
@@ -40,6 +46,65 @@ _IMMUTABLE_OF_ARRAYS = (
     "pandas.Period",
     "pandas.Interval",
 )
+# What Python and this package keep among the attributes of a function.
+OF_FUNCTIONS = re.compile(
+    r"__(wrapped|signature|module|name|qualname|doc|annotat.*|type_params|isabstractmethod"
+    r"|final|override|deprecated|evalmesh_tool)__"
+)
+# What the wrappers of tools, and those that dispatch, retry or cache, keep there.
+OF_WRAPPERS = re.compile(r"registry|retry|statistics|cache(_.*)?|options|sample|forget|answer")
+# Tools that these run are not nested.
+WORKERS = {"Thread", "Timer", "ThreadPool", "Pool", "Process", "ProcessPoolExecutor", "Parallel"}
+_LOADED_AT = time.time()
+
+
+def in_hint(text: str, names: dict[str, Any]) -> list[tuple[str, ...]]:
+    """The globals that a text names, if it is an annotation."""
+    chains = [tuple(it.split(".")) for it in re.findall(r"[^\W\d][\w.]*", text)]
+    if "[" in text:
+        # Also the constants in `Annotated[int, Field(le=LIMIT)]`.
+        return [it for it in chains if it[0] in names]
+    return [it for it in chains if _is_type(names, it)]
+
+
+def _is_type(names: dict[str, Any], chain: tuple[str, ...]) -> bool:
+    value = names.get(chain[0])
+    if issubclass(type(value), types.ModuleType):
+        return len(chain) > 1 and _is_type(vars(value), chain[1:])
+    return issubclass(type(value), type) or is_hint(type(value))
+
+
+def is_hint(kind: type) -> bool:
+    aliases = (types.GenericAlias, types.UnionType)
+    return kind.__module__ in ("typing", "typing_extensions") or kind in aliases
+
+
+def is_mock(value: Any) -> bool:
+    if type(value) is types.FunctionType:
+        # `autospec` makes a function around the mock.
+        value = vars(value).get("mock")
+    return any(it.__name__ == "NonCallableMock" for it in type(value).__mro__)
+
+
+def is_draw(value: Any) -> bool:
+    """Whether it is a method of a generator of random numbers, as `random.sample` is."""
+    owner = getattr(value, "__self__", None) if inspect.isroutine(value) else None
+    return type(owner).__name__ in ("Random", "RandomState")
+
+
+def is_extension(file: object) -> bool:
+    return str(file).endswith(tuple(importlib.machinery.EXTENSION_SUFFIXES))
+
+
+@functools.cache
+def extension_digest(file: str) -> str | None:
+    """Read once, as Python loads it once. `None` if the loaded code may be another one."""
+    try:
+        with open(file, "rb") as opened:
+            is_new = os.fstat(opened.fileno()).st_ctime > _LOADED_AT
+            return None if is_new else hashlib.sha256(opened.read()).hexdigest()
+    except OSError:
+        return None
 
 
 def in_expressions(uses: _source.Uses, names: dict[str, Any]) -> set[tuple[str, ...]]:

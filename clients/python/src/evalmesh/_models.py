@@ -33,8 +33,6 @@ _AZURE_ORIGIN = "openai.azure_auth_origin"
 _NEVER_CACHED = ("volatile", "effectful")
 # The running tools whose model calls must be new ones.
 _renewing: "weakref.WeakSet[Any]" = weakref.WeakSet()
-# The tool that has submitted the task of a pool's thread, which does not get its context.
-_pool_thread = threading.local()
 _lock = threading.Lock()
 # The secrets that the node was told last.
 _told: dict[str, str] = {}
@@ -106,12 +104,6 @@ def _headers_of(exchange: Any) -> dict[str, str]:
     return headers
 
 
-def _sender() -> Any:
-    """The running tool for which the present code works."""
-    run = _variants.running() or getattr(_pool_thread, "run", None)
-    return run if run and not run.is_closed else None
-
-
 def _prepare(url: str, headers: Any) -> str:
     """Adds to the headers of a request, and returns its URL."""
     url = redirect(url) if redirect else url
@@ -122,7 +114,7 @@ def _prepare(url: str, headers: Any) -> str:
         with contextlib.suppress(Error):
             tell_secrets(os.environ["EVALMESH_API_URL"], os.environ["EVALMESH_API_TOKEN"])
     added = {}
-    if run := _sender():
+    if run := _variants.running():
         added = _headers_of(run)
     elif threading.current_thread() is not threading.main_thread():
         # The thread may work for any of the running tools. A new answer is right for each.
@@ -146,7 +138,6 @@ def install() -> None:
                 if hasattr(client, "_transport_for_url"):
                     _wrap(client, "_transport_for_url", _for_httpx_transport)
     _wrap(importlib.import_module("urllib.request").OpenerDirector, "open", _for_urllib)
-    _wrap(importlib.import_module("concurrent.futures").ThreadPoolExecutor, "submit", _for_pool)
     if requests := sys.modules.get("requests"):
         _wrap(requests.Session, "send", _for_requests)
     if aiohttp := sys.modules.get("aiohttp"):
@@ -160,23 +151,6 @@ def _wrap(owner: type, name: str, wrap: Callable[[Any], Any]) -> None:
             wrapper: Any = functools.wraps(method)(wrap(method))
             wrapper.is_from_evalmesh = True
             setattr(owner, name, wrapper)
-
-
-def _for_pool(submit: Any) -> Any:
-    def wrapper(self: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if not (run := _sender()):
-            return submit(self, function, *args, **kwargs)
-
-        def task() -> Any:
-            _pool_thread.run = run
-            try:
-                return function(*args, **kwargs)
-            finally:
-                _pool_thread.run = None
-
-        return submit(self, task)
-
-    return wrapper
 
 
 def _prepare_httpx(request: Any) -> None:

@@ -29,6 +29,7 @@ _KIND_FLAGS = (
     | inspect.CO_COROUTINE
     | inspect.CO_ASYNC_GENERATOR
 )
+_HINT = re.compile(r"""['"]?[^\W\d][\w.]*['"]?( ?[\[|].*)?""")
 
 
 class Uses(NamedTuple):
@@ -46,6 +47,8 @@ class Uses(NamedTuple):
     """The chains that begin at these imports, with the full names of their modules."""
     names: set[str]
     """Its globals and attributes, and the texts that `getattr` could take."""
+    hints: set[str]
+    """Its texts that may be annotations, such as "list[Item]"."""
 
 
 def text(code: types.CodeType, names: Mapping[str, Any]) -> str:
@@ -238,7 +241,8 @@ def uses(code: types.CodeType) -> Uses:
     for inner in _nested(code):
         if inner.co_flags & inspect.CO_OPTIMIZED:  # Python adds names to the body of a class
             found.names.update(inner.co_names, (it for it in inner.co_consts if type(it) is str))
-        steps = [it for it in dis.get_instructions(inner) if it.opname != "EXTENDED_ARG"]
+        found.hints.update(filter(_HINT.fullmatch, _texts_in(inner.co_consts)))
+        steps = _steps(inner)
         for index, step in enumerate(steps):
             name, action = step.argval, step.opname
             if action == "IMPORT_NAME":
@@ -272,6 +276,38 @@ def uses(code: types.CodeType) -> Uses:
                 else:
                     found.assigned_captured.add(name)
     return found
+
+
+def _texts_in(constant: Any) -> list[str]:
+    if type(constant) is tuple:
+        return [text for it in constant for text in _texts_in(it)]
+    return [constant] if type(constant) is str else []
+
+
+def _steps(code: types.CodeType) -> list[dis.Instruction]:
+    return [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
+
+
+def keeps_positions(wrapper: types.CodeType, parameters: list[str]) -> bool:
+    """Whether a wrapper plainly passes each positional argument to the parameter at its place."""
+    named = list(wrapper.co_varnames[: wrapper.co_argcount])
+    if not wrapper.co_flags & inspect.CO_VARARGS:
+        return named == parameters[: len(named)]
+    rest, is_passed = wrapper.co_varnames[len(named) + wrapper.co_kwonlyargcount], False
+    for steps in map(_steps, _nested(wrapper)):
+        for before, step, after in zip(steps, steps[1:], steps[2:], strict=False):
+            if not re.search("FAST|DEREF", step.opname) or rest not in _variables(step):
+                continue
+            if step.opname.startswith("STORE"):
+                return False
+            if after.opname == "LIST_EXTEND" and before.opname == "BUILD_LIST":
+                # As in `function(self, *args)`.
+                if before.arg != len(named):
+                    return False
+                is_passed = True
+            elif after.opname in ("BUILD_MAP", "CALL_FUNCTION_EX", "PUSH_NULL"):
+                is_passed |= not named
+    return is_passed
 
 
 def _variables(step: dis.Instruction) -> tuple[str, ...]:

@@ -35,6 +35,9 @@ UNSET = "@unset"
 # Also among hidden state: the names in a named tuple, and the resolution of a time of pandas.
 FIELDS = "@fields"
 UNIT = "@unit"
+# And the name of an enum's member, and the arguments of an exception.
+NAME = "@name"
+ARGS = "@args"
 # These ignore what a subclass has defined, such as a `__str__` that masks the text.
 _AS_SCALAR: dict[type, Callable[[Any], Any]] = {
     str: str.__str__,
@@ -164,6 +167,12 @@ def is_text(kind: type) -> bool:
     return issubclass(kind, _TEXTS) or kind.__module__ == "pydantic.networks"
 
 
+def _is_standard_text(kind: type) -> bool:
+    """Whether the text of an instance is all its state, which a subclass may add to."""
+    package = kind.__module__.partition(".")[0]
+    return package in ("pathlib", "decimal", "uuid") or kind.__module__ == "pydantic.networks"
+
+
 def field_names(kind: type) -> list[str]:
     if dataclasses.is_dataclass(kind):
         return [field.name for field in dataclasses.fields(kind)]
@@ -196,7 +205,7 @@ def _slots(kind: type) -> list[str]:
     return [
         name
         for base in kind.__mro__
-        if "__slots__" in vars(base)
+        if "__slots__" in vars(base) and not _is_standard_text(base)
         for name, member in vars(base).items()
         if isinstance(member, types.MemberDescriptorType) and not name.startswith("__pydantic_")
     ]
@@ -209,9 +218,17 @@ def is_cached_property(kind: type, name: str) -> bool:
 def hidden(value: Any) -> dict[str, Any]:
     """The state of an object that its `content` lacks."""
     kind = type(value)
-    if isinstance(value, enum.Enum) or is_text(kind) or codec_of_key(value):
+    if _is_standard_text(kind) or codec_of_key(value):
         return {}
+    if isinstance(value, enum.Enum):
+        return {NAME: _member_name(value)}
     state = attributes(value)
+    for base in _TEXTS:
+        # Its own `__str__` may round or abbreviate.
+        if isinstance(value, base) and (text := base.__str__(value)) != str(value):
+            state["@text"] = text
+    if isinstance(value, BaseException) and value.args and "args" not in field_names(kind):
+        state[ARGS] = value.args
     if isinstance(value, BUILT_IN) and dataclasses.is_dataclass(kind) and _built_in(value):
         state["@items"] = _built_in(value)
     if isinstance(value, datetime.datetime | datetime.time):
@@ -230,6 +247,24 @@ def hidden(value: Any) -> dict[str, Any]:
     elif is_model(kind) and (unset := content(value).keys() - value.model_fields_set):
         state[UNSET] = sorted(unset)
     return state
+
+
+def _member_name(member: enum.Enum) -> str:
+    if not isinstance(member, enum.Flag):
+        return member.name
+    # Python 3.10 gives no name to a combination.
+    names = [name for name, it in type(member).__members__.items() if it.value & member.value]
+    return sys.intern("|".join(names))
+
+
+def in_order(data: Any) -> Any:
+    """An encoded value with its sets sorted."""
+    if type(data) is list:
+        return [in_order(item) for item in data]
+    if type(data) is not dict:
+        return data
+    inner = {key: in_order(item) for key, item in data.items()}
+    return {"$set": sorted(inner["$set"], key=to_json)} if inner.keys() == {"$set"} else inner
 
 
 def _is_only_an_offset(zone: datetime.tzinfo | None) -> bool:

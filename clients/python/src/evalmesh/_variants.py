@@ -16,6 +16,7 @@ makes counts as made outside any run.
 
 import contextlib
 import contextvars
+import functools
 import inspect
 import itertools
 import os
@@ -73,6 +74,32 @@ def within(run: Run) -> Iterator[None]:
         yield
     finally:
         current.reset(token)
+
+
+@functools.cache
+def follow_pools() -> None:
+    """Makes the tasks that a tool gives to a `ThreadPoolExecutor` part of its run.
+
+    The threads of a pool do not get the context, so the tools in them would not be nested.
+    """
+    from concurrent.futures import ThreadPoolExecutor
+
+    submit: Any = ThreadPoolExecutor.submit
+
+    @functools.wraps(submit)
+    def submit_nested(pool: Any, task: Any, /, *args: Any, **kwargs: Any) -> Any:
+        run = current.get()
+        # A subclass may send its tasks to other interpreters.
+        if run is None or run.is_closed or type(pool).__name__ == "InterpreterPoolExecutor":
+            return submit(pool, task, *args, **kwargs)
+
+        def nested() -> Any:
+            with within(run):
+                return task(*args, **kwargs)
+
+        return submit(pool, nested)
+
+    ThreadPoolExecutor.submit = submit_nested  # type: ignore[method-assign]
 
 
 def continue_in(run: Run, result: Any) -> Any:

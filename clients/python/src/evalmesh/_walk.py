@@ -6,10 +6,14 @@ depends on the version of Python, unless a function has no source.
 
 What cannot be described is named in a warning. Last come the parts that need none: other tools,
 which warn themselves, annotations, and the code in values that were left out.
+
+A tape must replay on other machines and under mocks. What differs there is kept apart, as *local*.
 """
 
+import builtins
 import contextlib
 import dataclasses
+import decimal
 import enum
 import functools
 import hashlib
@@ -29,7 +33,7 @@ from ._bindings import ABSENT, TOOL, Bindings
 from ._constants import SECRET, Texts
 from ._kinds import public_name
 from ._project import Home
-from ._values import BUILT_IN, SCALARS, SETS, attributes, content, field_names, is_text
+from ._values import BUILT_IN, SCALARS, SETS, attributes, content, field_names, hidden, is_text
 
 # Another dictionary in a wrapper may be a cache.
 _OPTIONS = re.compile("kw|args|param|option|config|setting")
@@ -66,13 +70,23 @@ class Walk:
         """The project's functions with `functools.cache`."""
         self.has_inputs = False
         """Whether the code reaches a tool that takes a `Call`."""
+        self.local: dict[str, Any] = {}
+        """What counts only without a tape, by name."""
+        self.unknown: dict[str, None] = {}
+        """The names of the local values that no digest stands for, such as mocks."""
+        self.has_decimals = self.has_draws = False
+        """Whether the code uses the context of `decimal`, and the state of `random`."""
+        self.enums: dict[type, None] = {}
+        # The globals that the code has used, and the texts that were looked up in them.
+        self._scopes: dict[int, dict[str, Any]] = {}
+        self._hints: set[str] = set()
         self._numbers: dict[int, tuple[int, Any]] = {}
         self._pending: deque[Callable[[], str]] = deque()
         # The variables that the code assigns, and those that it reads.
         self._assigned: set[tuple[int, str]] = set()
         self._read: set[tuple[int, str]] = set()
         # The names that the code has, and the attributes of modules that count only if it has them.
-        self._mentioned: set[str] = set()
+        self.mentioned: set[str] = set()
         self._optional: set[str] = set()
         self._last: deque[Callable[[], str]] = deque()
         self._is_quiet = False
@@ -95,7 +109,8 @@ class Walk:
                 self._is_quiet |= not self._pending
                 texts.append((self._pending or self._last).popleft()())
             self._numbers.clear()
-            is_complete = not self._optional & self._mentioned
+            self._hints.clear()
+            is_complete = not self._optional & self.mentioned
             if is_complete and not (self._assigned - known) & self._read:
                 return hashlib.sha256(ascii([*filter(None, texts)]).encode()).hexdigest()[:32]
             self.bindings = Bindings()
@@ -127,6 +142,9 @@ class Walk:
     def _named(self, value: Any, way: Way) -> str:
         name = way.name.rpartition(".")[2]
         if self.texts.is_secret(name, value):
+            if value == "":
+                # It may be no secret, as with `PAD_TOKEN`, and then differs from `None`.
+                self.local[way.name] = value
             return SECRET
         if not way.by_content and self.texts.may_be_secret(name, value):
             self._unfollowed(way)
@@ -143,6 +161,22 @@ class Walk:
         self._last.append(
             lambda: str([*filter(None, (self._global(names, it, Way("")) for it in chains))])
         )
+
+    def follow_hints(self, hints: Iterable[Any]) -> None:
+        """Adds what the texts among them name. Any module of the code may evaluate them."""
+        texts = {it for it in hints if type(it) is str} - self._hints
+        self._hints |= texts
+
+        def follow() -> str:
+            scopes = list(self._scopes.values())
+            return "".join(self._in_hints(texts, names) for names in scopes)
+
+        if texts and self.has_code:
+            self._last.append(follow)
+
+    def _in_hints(self, texts: Iterable[str], names: dict[str, Any]) -> str:
+        chains = {chain for text in texts for chain in _kinds.in_hint(text, names)}
+        return "".join(self._global(names, it, Way("")) for it in sorted(chains))
 
     def _follow_code_in(self, value: Any) -> None:
         """For a value that is left out. It adds nothing if its code is reached in another way."""
@@ -182,7 +216,7 @@ class Walk:
             return self._module(value, way)
         if issubclass(kind, type):
             return self._class(value, way)
-        if kind.__module__ in ("typing", "typing_extensions") or kind in _classes.ALIASES:
+        if _kinds.is_hint(kind):
             return _classes.annotation(self, value, way)
         return self._callable(value, way) or self._instance(value, way)
 
@@ -196,6 +230,11 @@ class Walk:
     def _class(self, kind: type, way: Way) -> str:
         codec = _codecs.registered.get(kind) if self.has_code else None
         is_own = self.home.has_class(kind)
+        self.has_decimals |= issubclass(kind, decimal.Decimal)
+        if is_own:
+            self._note_extension(kind.__module__)
+        if issubclass(kind, enum.Enum):
+            self.enums[kind] = None
         if not is_own and not codec:
             if way.is_signature:
                 # Libraries move their classes between modules.
@@ -208,6 +247,15 @@ class Walk:
 
         own = Way(kind.__name__)
         return self._later(kind, describe)
+
+    def _note_extension(self, module: str) -> None:
+        """Compiled code of the project counts by its file."""
+        names = getattr(sys.modules.get(module), "__dict__", {})
+        if self.has_code and _kinds.is_extension(names.get("__file__")) and self.home.has(names):
+            if digest := _kinds.extension_digest(names["__file__"]):
+                self.local[module] = digest
+            else:
+                self.unknown[f"{module}, which was built while the program ran"] = None
 
     def _module(self, module: types.ModuleType, way: Way) -> str:
         """A module that is used as a whole."""
@@ -222,9 +270,15 @@ class Walk:
             if optional:
                 optional -= _source.imported_by(names)
             optional |= {it for it in present if it.startswith("__")}
-            self._optional |= optional - self._mentioned
-            counted = sorted(present - (optional - self._mentioned))
-            return str([*filter(None, (self._global(names, (it,), Way("")) for it in counted))])
+            self._optional |= optional - self.mentioned
+            # The code may go through the module in the order of its definitions.
+            counted = [it for it in list(names) if it in present and it not in optional]
+            counted += sorted(optional & self.mentioned)
+            texts = [self._global(names, (it,), Way("")) for it in counted]
+            if doc := self.bindings.item(names, "__doc__"):
+                # Python 3.13 removes the indentation.
+                texts.append(self.texts.describe(" ".join(str(doc).split())))
+            return str([*filter(None, texts)])
 
         return self._later(module, describe)
 
@@ -252,6 +306,7 @@ class Walk:
             return self._function(value, way)
         if inspect.isbuiltin(value) or isinstance(value, _classes.NATIVE):
             bound = getattr(value, "__self__", None)
+            self._note_extension(_kinds.module_name(value))
             if bound is None or isinstance(bound, type | types.ModuleType):
                 return public_name(value)
             if way.by_content:
@@ -265,6 +320,7 @@ class Walk:
             settings = (
                 self._settings(_kinds.module_name(kind), held, way) if self._is_own(wrapped) else ""
             )
+            settings += self._mentioned_attributes(held, way)
             return f"{public_name(kind)}({self._value(wrapped, way)}){settings}"
         if kind.__name__ != "ufunc":
             return None
@@ -293,8 +349,30 @@ class Walk:
         if self.home.has(function.__globals__):
             return self._later(function, lambda: self._code(function, way))
         if not function.__closure__ and not self._is_own(function):
-            return public_name(function)
-        return self._later(function, lambda: self._wrapper_of_library(function, way))
+            return public_name(function) + self._mentioned_attributes(vars(function), way)
+
+        def of_library() -> str:
+            text = self._wrapper_of_library(function, way)
+            return text + self._mentioned_attributes(vars(function), way)
+
+        return self._later(function, of_library)
+
+    def _mentioned_attributes(self, held: Mapping[str, Any], way: Way) -> str:
+        """Those of a wrapper, which may have state too. They count if the code names them."""
+        if not self.has_code:
+            return ""
+        self.bindings.size(held)
+        reserved = (_kinds.OF_FUNCTIONS, _kinds.OF_WRAPPERS)
+        names = {name for name in held if not any(it.fullmatch(name) for it in reserved)}
+        self._optional |= names - self.mentioned
+        found = {it: self.bindings.item(held, it) for it in names & self.mentioned}
+        # The wrapper's own methods, such as `register`, hold its state.
+        added = {name: it for name, it in found.items() if not self._is_of_library(it)}
+        return self.values(added, way) if added else ""
+
+    def _is_of_library(self, value: Any) -> bool:
+        is_function = type(value) is types.FunctionType
+        return is_function and TOOL not in vars(value) and not self._is_own(value)
 
     def _has_key(self, function: Any) -> bool:
         return any(function is it for it in self._keyed)
@@ -320,6 +398,8 @@ class Walk:
                 self.bindings.size(registry)
                 pending += [self.bindings.item(registry, it) for it in registry]
                 found += [self.value(tuple(registry), way)] if self.has_code else []
+                if self._is_own(function):
+                    found += map(public_name, filter(self._is_of_library, registry.values()))
             pending += held.values()
             wrapped = vars(inner).get("__wrapped__")
             if isinstance(wrapped, types.FunctionType):
@@ -345,7 +425,9 @@ class Walk:
             return ""
         texts = [package]
         for name, value in sorted(held.items()):
-            if not name.startswith("__") and not isinstance(value, types.FunctionType):
+            if self._is_of_library(value):
+                texts.append(f"{name}={public_name(value)}")
+            elif not name.startswith("__") and not isinstance(value, types.FunctionType):
                 place = way.to(f"{way.name}.{name}", bool(_OPTIONS.search(name)))
                 texts.append(f"{name}={self._named(value, place)}")
         return str(texts)
@@ -357,7 +439,7 @@ class Walk:
         self._assigned |= {(id(names), name) for name in uses.assigned_globals}
         self._assigned |= {(id(cells[name]), name) for name in uses.assigned_captured}
         self._assigned |= {(_ATTRIBUTE, name) for name in uses.assigned_attributes}
-        self._mentioned |= uses.names
+        self.mentioned |= uses.names
         if "__subclasses__" in uses.names:
             self._unfollowed(way.to("__subclasses__"))
         has_key = self._has_key(function)
@@ -370,6 +452,8 @@ class Walk:
             self._warn_of_dynamic(".".join(chain))
         if self.has_code:
             self._last.append(lambda: _classes.heading(self, function, way))
+            self._last.append(lambda: self._in_hints(uses.hints, names))
+        self._scopes[id(names)] = names
         own = way.to(function.__name__)
         if function is not self._tool:
             parameters = code.co_varnames[: code.co_argcount]
@@ -378,26 +462,31 @@ class Walk:
             texts.append(self.values(given | (function.__kwdefaults__ or {}), own))
         if TOOL not in vars(function):
             texts.append(self._attributes_of(function, vars(function), own))
+        else:
+            texts.append(self._mentioned_attributes(vars(function), own))
         # Compilers differ in how often they repeat a use.
         return str(list(dict.fromkeys(filter(None, texts))))
 
     def _attributes_of(self, function: types.FunctionType, names: Iterable[str], way: Way) -> str:
         self.bindings.size(vars(function))
-        added = [it for it in names if not it.startswith("__")]
+        added = [it for it in names if not _kinds.OF_FUNCTIONS.fullmatch(it)]
         return self.values({it: self.bindings.item(vars(function), it) for it in added}, way)
 
     def _global(self, names: dict[str, Any], chain: tuple[str, ...], way: Way) -> str:
         name, way = chain[0], way.to(chain[0])
+        if name == "__annotations__":
+            return ""  # the body of a class reads its own
+        self._scopes[id(names)] = names
         self._read.add((id(names), name))
         if (id(names), name) in self._assigned:
             return self._unfollowed(way)
         value = self.bindings.item(names, name)
         if value is ABSENT and (
-            name in _kinds.DYNAMIC
-            or "__getattr__" in names
-            and name not in vars(sys.modules["builtins"])
+            name in _kinds.DYNAMIC or "__getattr__" in names and name not in vars(builtins)
         ):
             self._unfollowed(way)
+        if value is ABSENT and name in vars(builtins):
+            self._note_replacement(name, self.bindings.item(vars(builtins), name))
         # Built-in names are left out, since compilers add and remove uses of them.
         if value is ABSENT or name == "__name__":
             return ""
@@ -415,15 +504,37 @@ class Walk:
                 return self._unfollowed(way)
         if self.home.has(vars(value)):
             return self._global(vars(value), chain, way)
-        package, name = value.__name__.partition(".")[0], f"{value.__name__}.{chain[0]}"
         self._warn_of_dynamic(".".join((value.__name__, *chain)))
-        is_public = package not in sys.stdlib_module_names and not chain[0].startswith("_")
-        if self.has_code and is_public:
-            # A program may have assigned it, as with `openai.base_url`.
-            setting = vars(value).get(chain[0], ABSENT)
-            if setting is None or type(setting) in (bool, *BUILT_IN):
-                return self._named(self.bindings.item(vars(value), chain[0]), way.to(name))
-        return f"module {value.__name__}"
+        setting = self._in_library(value, chain, way) if self.has_code else None
+        return setting or f"module {value.__name__}"
+
+    def _in_library(self, module: Any, chain: tuple[str, ...], way: Way) -> str | None:
+        """What a program may have assigned, as with `openai.base_url`."""
+        names, name = vars(module), f"{module.__name__}.{chain[0]}"
+        self.has_decimals |= module is decimal
+        if chain[0] not in names and len(chain) > 1:
+            # The key must not depend on whether a lazy submodule was used before.
+            with contextlib.suppress(Exception):
+                getattr(module, chain[0])
+        value = names.get(chain[0], ABSENT)
+        if issubclass(type(value), types.ModuleType) and len(chain) > 1:
+            return self._in_library(value, chain[1:], way)
+        if callable(value):
+            # Another tool warns itself, unless it is observed.
+            self.has_draws |= _kinds.is_draw(value) and not self._is_quiet
+            self._note_replacement(name, self.bindings.item(names, chain[0]))
+        is_standard = name.partition(".")[0] in sys.stdlib_module_names
+        is_setting = value is None or type(value) in (bool, *BUILT_IN)
+        if is_standard or chain[0].startswith("_") or not is_setting:
+            return None
+        return self._named(self.bindings.item(names, chain[0]), way.to(name))
+
+    def _note_replacement(self, name: str, value: Any) -> None:
+        """The answer of a test's stand-in for a library's function must not reach the program."""
+        if _kinds.is_mock(value):
+            self.unknown[f"a mock of {name}"] = None
+        elif _held.is_stand_in(value, self.home):
+            self.local[name] = value
 
     def _warn_of_dynamic(self, path: str) -> None:
         for name in _kinds.DYNAMIC_IN_MODULES:
@@ -484,7 +595,8 @@ class Walk:
             if codec and (way.by_content or not _kinds.is_mutable(codec.name)):
                 return f"{codec.name}{self._value(codec.encode(value), way.to(way.name, True))}"
             if is_text(kind):
-                return name + self._value(str(value), way)
+                added = self.values(hidden(value), way) if hidden(value) else ""
+                return name + self._value(str(value), way) + added
             if way.by_content and issubclass(kind, _classes.ZONE) and " at 0x" not in repr(value):
                 return repr(value)
             is_open = bool(field_names(kind)) or issubclass(kind, BUILT_IN)
