@@ -250,6 +250,13 @@ impl EventSink for Watcher<'_> {
             !turn.starts_with(workspace) && path.starts_with(workspace);
     }
 
+    fn on_absolute_directory(&mut self, path: &Path) {
+        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        if !real.starts_with(&self.question.dirs.workspace) {
+            self.add_other_input(Input::new(Kind::Machine, super::key::input::WAY_OUT));
+        }
+    }
+
     fn on_kernel_setting(&mut self, name: &str) {
         self.add_other_input(Input::new(
             Kind::Machine,

@@ -230,6 +230,8 @@ pub(crate) trait EventSink {
     fn on_processor_info(&mut self);
     /// A process has named `path` by going up to the directory `turn` with `..`, and down again.
     fn on_detour(&mut self, _turn: &Path, _path: &Path) {}
+    /// A process changes its directory by an absolute path, as a shell does even for `cd ..`.
+    fn on_absolute_directory(&mut self, _path: &Path) {}
     /// A process is about to read a file below `/proc/sys`, such as `vm/overcommit_memory`.
     fn on_kernel_setting(&mut self, _name: &str) {}
     /// A process asks for the size of a terminal: that of its output, or else that of its input.

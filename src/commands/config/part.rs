@@ -1,5 +1,6 @@
 //! What makes a program within a command a *part*, which is cached on its own; see `parts`.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,8 @@ pub(crate) struct PartRule {
     pub(crate) loads_macros: bool,
     /// Variables that only schedule it. They are not in its key.
     pub(crate) ignored_variables: Vec<String>,
+    /// Arguments with which its messages depend on whether those variables name a jobserver.
+    pub(crate) jobserver_with: Vec<String>,
     /// Whether it inherits descriptors that it knows nothing of.
     pub(crate) ignores_descriptors: bool,
     /// Beginnings of arguments that name a folder which it lists only to find files by their hash.
@@ -97,6 +100,15 @@ impl PartRule {
     pub(crate) fn allows(&self, args: &[String]) -> bool {
         let has_any = |patterns: &[String]| args.iter().any(|arg| any_matches(patterns, arg));
         (self.with.is_empty() || has_any(&self.with)) && !has_any(&self.unless)
+    }
+
+    /// Whether it uses a jobserver with these arguments, and an ignored variable names one.
+    pub(crate) fn is_given_jobserver(&self, args: &[String], env: &[(OsString, OsString)]) -> bool {
+        let names_one = |(name, value): &(OsString, OsString)| {
+            any_matches(&self.ignored_variables, name.as_encoded_bytes())
+                && value.to_string_lossy().contains("--jobserver-")
+        };
+        args.iter().any(|arg| any_matches(&self.jobserver_with, arg)) && env.iter().any(names_one)
     }
 
     /// Whether its tool is a compiler whose arguments count, if that runs under `outer`. Those that

@@ -77,6 +77,7 @@ pub(crate) const KERNEL: &str = "the kernel's release";
 pub(crate) const PROCESSOR: &str = "the kind of processor";
 pub(crate) const IGNORED_SIGNALS: &str = "the set of ignored signals";
 pub(crate) const SANDBOX: &str = "the sandbox";
+pub(crate) const WAY_OUT: &str = "the way out of the project";
 /// Followed by a portable name.
 pub(crate) const MOUNT: &str = "the mount of ";
 /// Followed by a path below `/proc/sys`.
@@ -436,6 +437,7 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         WORKSPACE | WORKSPACE_BY_NAME => {
             Location::Workspace.path(dirs).unwrap_or_default().to_owned()
         }
+        WAY_OUT => super::way::out_of_workspace(dirs),
         SANDBOX => confinement::of_process(),
         HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
         PROCESSOR => {

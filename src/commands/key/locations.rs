@@ -147,7 +147,7 @@ pub(crate) fn local_text(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
 
 /// Whether a path is spelled the same in makefiles, JSON and shells.
 pub(crate) fn is_plain(path: &Path) -> bool {
-    path.as_os_str().as_encoded_bytes().iter().all(|it| is_name_byte(*it) || b"/+@".contains(it))
+    path.as_os_str().as_encoded_bytes().iter().all(|it| is_name_byte(*it) || b"/@".contains(it))
 }
 
 /// Whether text has the workspace's path at the end of another word, where [`split`] leaves it.
@@ -216,7 +216,7 @@ fn continues_file_name(text: &[u8]) -> bool {
 }
 
 fn is_name_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)
+    byte.is_ascii_alphanumeric() || b"-_.+".contains(&byte)
 }
 
 #[cfg(test)]

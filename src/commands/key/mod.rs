@@ -10,3 +10,4 @@ pub(super) mod question;
 pub(super) mod search_path;
 pub(super) mod texts;
 pub(super) mod variables;
+mod way;

@@ -21,6 +21,7 @@ use super::identity::Identity;
 use super::locations::{is_plain, portable_text};
 use super::search_path::{self, SearchPath};
 use super::variables::{self, Variables};
+use super::way;
 use crate::commands::config::part::{Part, PartKind, PartRule};
 use crate::commands::config::patterns::{Glob, any_matches};
 use crate::commands::config::profile;
@@ -118,9 +119,7 @@ impl Question {
                 variables.add_setting("standard input", content.as_bytes());
             }
             variables.add_descriptors(&observe::low_descriptors(&env));
-            if let Some(way) = way_through_link(&env, &cwd, &dirs) {
-                variables.add_setting("the way to the directory", &way);
-            }
+            add_way(&mut variables, &env, &cwd, &dirs);
         }
         let located = argv.first().and_then(|program| programs.locate(Path::new(program), &cwd));
         let Some((program, path_misses)) = located else { return Ok(None) };
@@ -157,6 +156,10 @@ impl Question {
         keyed.retain(|(name, _)| !any_matches(&rule.ignored_variables, name.as_encoded_bytes()));
         let mut variables = Variables::new(&keyed, project.profiles(), &dirs);
         identity.add_to(&mut variables);
+        add_way(&mut variables, &env, &cwd, &dirs);
+        if rule.is_given_jobserver(argv.get(1..).unwrap_or_default(), &env) {
+            variables.add_setting("jobserver", b"given");
+        }
         // The sources and macros of a compiler may ask for an ignored variable after all.
         let env = if rule.kind == PartKind::Compiler { env } else { keyed };
         let (program, mut search_path) = (cwd.join(program), Arc::clone(&self.search_path));
@@ -329,13 +332,10 @@ pub(crate) fn context(cwd: &Path) -> Result<(Digest, BaseDirs), SettingsError> {
     Ok((with_invocation(system_key().and(variables.digest()), &project, &dirs, cwd, &[]), dirs))
 }
 
-/// `PWD`, if a symlink has led to a directory inside the workspace. A shell's `cd ..` goes back
-/// that way.
-fn way_through_link(env: &[(OsString, OsString)], cwd: &Path, dirs: &BaseDirs) -> Option<Vec<u8>> {
-    let spelled = Path::new(&env.iter().find(|(name, _)| name == "PWD")?.1);
-    let below = cwd.strip_prefix(&dirs.workspace).ok()?;
-    let is_other_way = !spelled.ends_with(below) && spelled.canonicalize().ok()? == cwd;
-    is_other_way.then(|| portable_text(spelled.as_os_str().as_encoded_bytes(), dirs))
+fn add_way(variables: &mut Variables, env: &[(OsString, OsString)], cwd: &Path, dirs: &BaseDirs) {
+    if let Some(way) = way::to_directory(env, cwd, dirs) {
+        variables.add_setting("the way to the directory", &way);
+    }
 }
 
 /// Puts the paths of the workspace and the home directory into a key, if tools would escape them.

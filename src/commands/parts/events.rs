@@ -73,6 +73,10 @@ impl EventSink for Parts<'_, '_> {
         self.each_watcher(|watcher| watcher.on_detour(turn, path));
     }
 
+    fn on_absolute_directory(&mut self, path: &Path) {
+        self.each_watcher(|watcher| watcher.on_absolute_directory(path));
+    }
+
     fn on_kernel_setting(&mut self, name: &str) {
         self.each_watcher(|watcher| watcher.on_kernel_setting(name));
     }

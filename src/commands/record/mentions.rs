@@ -136,7 +136,7 @@ fn is_message(question: &Question, printed: &Printed) -> bool {
 /// The inputs for the paths in written files. Binary files need not set a path apart from what
 /// precedes it.
 fn paths_in_file(text: &[u8], dirs: &BaseDirs) -> Vec<Input> {
-    let contains = |it: &Location| it.path(dirs).is_some_and(|it| memmem::find(text, it).is_some());
+    let contains = |it: &Location| it.path(dirs).is_some_and(|it| has_in_any_width(text, it));
     let mut found: Vec<_> =
         Location::ALL.into_iter().filter(contains).map(Input::location).collect();
     if contains(&Location::Workspace) || locations::has_workspace_as_symbol(text, dirs) {
@@ -145,6 +145,14 @@ fn paths_in_file(text: &[u8], dirs: &BaseDirs) -> Vec<Input> {
     }
     found.extend(locations::level_of_parent_in(text, dirs).map(Input::parent));
     found
+}
+
+/// Whether a file has a path as bytes, or as UTF-16 or UTF-32 of either byte order. The `assert` of
+/// MinGW takes a wide string.
+fn has_in_any_width(text: &[u8], path: &[u8]) -> bool {
+    let pieces: Vec<_> = path.chunks(1).collect();
+    let widths = if memchr::memchr(0, text).is_some() { &[1, 2, 4][..] } else { &[1] };
+    widths.iter().any(|width| memmem::find(text, &pieces.join(&[0; 3][..width - 1])).is_some())
 }
 
 fn has_word(text: &[u8], word: &[u8]) -> bool {
@@ -428,6 +436,17 @@ fn reject_secrets(question: &Question, texts: &[&[u8]]) -> Result<(), Unrecordab
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_is_found_in_wide_strings() {
+        let narrow = "at /src/app/a.c";
+        let utf16: Vec<_> = narrow.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let utf32: Vec<_> = narrow.chars().flat_map(|it| u32::from(it).to_be_bytes()).collect();
+        for text in [narrow.as_bytes(), &utf16, &utf32] {
+            assert!(has_in_any_width(text, b"/src/app"));
+            assert!(!has_in_any_width(text, b"/src/lib"));
+        }
+    }
 
     #[test]
     fn the_name_of_the_current_directory_is_told_from_that_of_a_file() {

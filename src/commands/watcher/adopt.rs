@@ -50,6 +50,9 @@ impl<'a> Watcher<'a> {
                 Kind::Machine if input.name == input::WORKSPACE_BY_NAME => {
                     self.enters_workspace_by_name = true;
                 }
+                Kind::Machine if input.name == input::WAY_OUT => {
+                    self.add_other_input(input.clone())
+                }
                 Kind::Machine if input.name == OUTPUT_WIDTH => self.on_terminal_size(true),
                 Kind::Machine if input.name == INPUT_WIDTH => self.on_terminal_size(false),
                 Kind::Machine

@@ -36,14 +36,27 @@ type ArgIndex = usize;
 pub(super) enum Syscall {
     /// Accesses a path without changing it.
     Access(Access, PathArg),
+    ChangeDirectory(PathArg),
     /// Queries metadata. Follows a final symlink unless `flags` has `AT_SYMLINK_NOFOLLOW`.
-    StatAt { flags: ArgIndex, path: PathArg },
+    StatAt {
+        flags: ArgIndex,
+        path: PathArg,
+    },
     /// Reads extended attributes, with the same flags.
-    AttributesAt { flags: ArgIndex, path: PathArg },
+    AttributesAt {
+        flags: ArgIndex,
+        path: PathArg,
+    },
     /// Opens a path with these flags.
-    Open { flags: ArgIndex, path: PathArg },
+    Open {
+        flags: ArgIndex,
+        path: PathArg,
+    },
     /// Opens a path. `how` points to a `struct open_how`, which starts with the flags.
-    Openat2 { how: ArgIndex, path: PathArg },
+    Openat2 {
+        how: ArgIndex,
+        path: PathArg,
+    },
     /// Runs a program.
     Execute(PathArg),
     /// Accesses an open file or directory without changing it.
@@ -52,23 +65,44 @@ pub(super) enum Syscall {
     Change(Change<'static>, PathArg),
     /// The same, but of a symlink itself if there are no `flags`, or they have
     /// `AT_SYMLINK_NOFOLLOW`.
-    ChangeOrOfLink { how: Change<'static>, flags: Option<ArgIndex>, path: PathArg },
+    ChangeOrOfLink {
+        how: Change<'static>,
+        flags: Option<ArgIndex>,
+        path: PathArg,
+    },
     /// Changes the permissions, owner or extended attributes of a file by its descriptor.
-    SetFdAttributes { fd: ArgIndex },
+    SetFdAttributes {
+        fd: ArgIndex,
+    },
     /// Takes, tests or releases a lock on the file in the first argument.
     Lock,
     /// Removes a directory if `flags` has `AT_REMOVEDIR`, otherwise a file.
-    UnlinkAt { flags: ArgIndex, path: PathArg },
+    UnlinkAt {
+        flags: ArgIndex,
+        path: PathArg,
+    },
     /// Moves the first path to the second one.
-    Rename { from: PathArg, to: PathArg, flags: Option<ArgIndex> },
+    Rename {
+        from: PathArg,
+        to: PathArg,
+        flags: Option<ArgIndex>,
+    },
     /// Creates `to` as a hard link to `from`.
-    HardLink { from: PathArg, to: PathArg },
+    HardLink {
+        from: PathArg,
+        to: PathArg,
+    },
     /// Uses a socket.
     Socket(Socket),
     /// Inspects another process.
-    Process { pid: ArgIndex },
+    Process {
+        pid: ArgIndex,
+    },
     /// Sends a signal, to the process `pid` if that has to be checked.
-    Signal { pid: Option<ArgIndex>, signal: ArgIndex },
+    Signal {
+        pid: Option<ArgIndex>,
+        signal: ArgIndex,
+    },
     /// Sets what a signal does. The arguments are the signal and a pointer to the new action.
     SetHandler,
     /// Begins a `ptrace`. The arguments are the request and the thread.
@@ -77,11 +111,18 @@ pub(super) enum Syscall {
     /// not the filter, can tell whether they make a namespace.
     Clone3,
     /// Changes how a terminal behaves, or asks for its size.
-    ControlTerminal { terminal: ArgIndex, request: ArgIndex },
+    ControlTerminal {
+        terminal: ArgIndex,
+        request: ArgIndex,
+    },
     /// Reads from a descriptor that may be 0.
-    ReadStdin { fd: ArgIndex },
+    ReadStdin {
+        fd: ArgIndex,
+    },
     /// Adds a descriptor to an `epoll` set.
-    Poll { fd: ArgIndex },
+    Poll {
+        fd: ArgIndex,
+    },
     /// Moves or asks for the offset of a descriptor that may be 0.
     SeekStdin,
     /// Copies the descriptor in the first argument.
@@ -311,7 +352,7 @@ const ACCESSES: &[Row] = &[
     always(libc::SYS_getdents64, Syscall::AccessFd(Access::List, 0)),
     always(libc::SYS_execve, Syscall::Execute(path(0))),
     always(libc::SYS_execveat, Syscall::Execute(at(0))),
-    always(libc::SYS_chdir, Syscall::Access(Access::Stat, path(0))),
+    always(libc::SYS_chdir, Syscall::ChangeDirectory(path(0))),
     always(libc::SYS_statfs, Syscall::Access(Access::Stat, path(0))),
     always(libc::SYS_getxattr, Syscall::Access(Access::Attributes, path(0))),
     always(libc::SYS_lgetxattr, Syscall::Access(Access::LinkAttributes, path(0))),

@@ -138,7 +138,7 @@ impl Observer {
             // Until the first `exec`, calls come from our own spawning code.
             match call {
                 Some(Syscall::Execute(_)) => self.on_first_exec(notification, sink),
-                Some(Syscall::Access(..)) => self.saw_initial_chdir = true,
+                Some(Syscall::ChangeDirectory(_)) => self.saw_initial_chdir = true,
                 _ => {}
             }
             return None;
@@ -232,6 +232,7 @@ impl Observer {
                     Err(_) => self.report_unreadable(notification, sink),
                 }
             }
+            Syscall::ChangeDirectory(arg) => self.report_directory(notification, arg, sink),
             Syscall::AccessFd(how, fd) => {
                 self.report_access(notification, RawPath::from_fd(args[fd]), how, sink);
             }
@@ -333,6 +334,16 @@ impl Observer {
                 self.report_access(notification, raw, Access::Attributes, sink);
             }
             _ => self.report_access(notification, raw, how, sink),
+        }
+    }
+
+    fn report_directory(&mut self, call: &Notification, arg: PathArg, sink: &mut dyn EventSink) {
+        let Some(raw) = self.read_path(call, arg, sink) else { return };
+        if raw.bytes.starts_with(b"/") {
+            sink.on_absolute_directory(Path::new(&OsString::from_vec(raw.bytes.clone())));
+        }
+        if !raw.bytes.is_empty() {
+            self.report_access(call, raw, Access::Stat, sink);
         }
     }
 

@@ -125,13 +125,13 @@ fn write_exec(
     memory.write_all_at(&data, at(0))
 }
 
-/// Whether paths, permissions and the host name mean the same to a process as to this one.
+/// Whether paths, permissions, the network and the host name are the same for a process as here.
 pub(super) fn shares_surroundings(pid: u32) -> bool {
     let is_shared = |entry: &str| {
         read_proc_link(pid, entry).ok() == read_proc_link(std::process::id(), entry).ok()
     };
     let owner = fs::metadata(format!("/proc/{pid}")).map(|it| it.uid());
-    ["root", "ns/mnt", "ns/user", "ns/uts"].into_iter().all(is_shared)
+    ["root", "ns/mnt", "ns/net", "ns/user", "ns/uts"].into_iter().all(is_shared)
         && owner.is_ok_and(|owner| owner == rustix::process::geteuid().as_raw())
 }
 

@@ -18,9 +18,10 @@ from .target import Target
 from .times import Times
 from .variables import Variables
 from .warm import WarmBuilds
+from .ways import Ways
 from .writers import Writers
 
 __all__ = [
     "Adopted", "Directories", "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes",
-    "Runners", "Sources", "Target", "Times", "Variables", "WarmBuilds", "Writers",
+    "Runners", "Sources", "Target", "Times", "Variables", "WarmBuilds", "Ways", "Writers",
 ]

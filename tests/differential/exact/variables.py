@@ -163,3 +163,13 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
         self.prepare("cc app.c -o app")
         self.passes("./app", EDITOR="a")
         self.assert_fails_as_bare("./app", EDITOR="b")
+
+    @needs("cargo", "make", "x86-64")
+    def test_a_warning_about_the_jobserver_is_not_replayed_without_one(self):
+        self.checkout({
+            "a.rs": "pub fn f() {}\n",
+            "Makefile": "liba.rlib:\n\trustc --emit=dep-info,link --crate-type=lib a.rs\n",
+        })
+        self.passes("make -j2")
+        self.prepare("rm liba.rlib a.d")
+        self.assertNotIn("jobserver", self.passes("make").stderr)
