@@ -11,6 +11,7 @@
 //! digest that identifies the reply, not an `Answer`.
 
 mod entries;
+mod replacing;
 mod shared;
 mod taped;
 mod usable;
@@ -127,7 +128,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 return Ok(self.counted(answered, asked.missed.get().copied(), started));
             }
             // Even a write-only call walks the chain, to find the answer that it replaces.
-            let (question, recorded) = if is_memoised && (plan.reads_cache || plan.records) {
+            let is_refresh = is_memoised && plan.records && !plan.reads_cache;
+            let (question, recorded) = if is_refresh {
+                Box::pin(self.find_to_replace(&asked)).await?
+            } else if is_memoised && plan.reads_cache {
                 self.find(&asked).await?
             } else {
                 (asked.first.clone(), Err(NotHeld::NeverSeen))
@@ -161,6 +165,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             };
             let (reply, question) =
                 self.run_alone(&asked, question, recorded.ok(), records).await?;
+            if let Some(question) = question.as_ref().filter(|_| is_refresh) {
+                // The caller gets the reply in any case, since it may have cost money.
+                drop(Box::pin(self.forget_shared(&asked, question)).await);
+            }
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
         }
         .instrument(span)
@@ -336,11 +344,20 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         question: &Question,
         list: Vec<Dependency>,
     ) -> Result<Question, EvalError> {
+        let (fingerprints, tools) = self.state_after(question, list).await?;
+        Ok(question.extended(fingerprints)?.with_tools(tools))
+    }
+
+    /// The current state of the dependencies in the answer to `question`.
+    async fn state_after(
+        &self,
+        question: &Question,
+        list: Vec<Dependency>,
+    ) -> Result<(Fingerprints, DefinitionsByName), EvalError> {
         // Such a list leads to a result that may be stale, so a new chain branches off before it.
         let list =
             if question.has_unchecked_calls(&list) { vec![Dependency::nested()] } else { list };
-        let (fingerprints, tools) = self.current_state(list).await?;
-        Ok(question.extended(fingerprints)?.with_tools(tools))
+        self.current_state(list).await
     }
 
     /// As [`Self::current_fingerprints`], also for dependencies on nested tools.

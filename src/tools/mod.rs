@@ -58,7 +58,6 @@ pub(crate) use self::encoding::Any;
 pub(crate) use self::encoding::Encoded;
 use self::function::Function;
 use self::identity::Identity;
-use self::lookup::Hit;
 #[cfg(feature = "cli")]
 pub(crate) use self::lookup::PLACEHOLDER_KEY;
 #[cfg(feature = "cli")]
@@ -481,8 +480,12 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         // Retracting one answer may uncover an older one, on this node or another. The limit on the
         // length of a chain only serves to bound the loop.
         for _ in 0..MAX_CHAIN_LEN {
-            let (_, Ok(Hit { question, .. })) = self.find(&asked).await? else { break };
-            if self.host.forget(Forget::Answer(question.id)).await?.is_empty() {
+            let (question, found) = self.find(&asked).await?;
+            let has_retracted = match found {
+                Ok(hit) => self.forget_hit(&hit).await?,
+                Err(_) => self.forget_shared(&asked, &question).await?,
+            };
+            if !has_retracted {
                 break;
             }
             retracted_any = true;

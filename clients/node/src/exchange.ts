@@ -304,7 +304,9 @@ export class Exchange {
 
   /** Claims the call from the next node, so that those who wait for it go on waiting. */
   #resume(): void {
-    if (!this.answer) this.#resumed = post("/v1/calls", this.#body(true)).catch(() => undefined);
+    if (this.answer || this.isClosed) return;
+    this.#resumed = post("/v1/calls", this.#body(true)).catch(() => undefined);
+    void this.#resumed.then((response) => response?.onBroken(() => this.#resume()));
   }
 
   /** Abandons the claim, if there is one. */

@@ -305,15 +305,17 @@ for (const edited of ["a", "c"]) {
   });
 }
 
-test("a run is still shared after the node died", async () => {
+test("a run is still shared after the node has ended twice", async () => {
   const kill = await mortalNode();
   let isResumed = false;
   async function pay(): Promise<string> {
     if (ran.push(1) > 1) return "again";
-    await kill();
-    // Nobody else has a reason to start the next node.
-    while (spawnSync(PROGRAM, ["api", "--no-daemon"]).status !== 0) await setTimeout(50);
-    await setTimeout(1000);
+    for (const end of [kill, async () => spawnSync(PROGRAM, ["stop"])]) {
+      await end();
+      // Nobody else has a reason to start the next node.
+      while (spawnSync(PROGRAM, ["api", "--no-daemon"]).status !== 0) await setTimeout(50);
+      await setTimeout(1000);
+    }
     isResumed = true;
     await setTimeout(500);
     return "dear";

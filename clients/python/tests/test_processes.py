@@ -163,7 +163,8 @@ def test_a_result_is_returned_if_no_node_comes_back(mortal, monkeypatch):
         assert paid() == "dear"
 
 
-def test_a_run_is_still_shared_after_the_node_died(mortal):
+@pytest.mark.parametrize("deaths", [1, 2])
+def test_a_run_is_still_shared_after_the_node_died(mortal, deaths):
     has_died, may_end = threading.Event(), threading.Event()
 
     @tool(observed=True, key=None)
@@ -178,10 +179,13 @@ def test_a_run_is_still_shared_after_the_node_died(mortal):
     with ThreadPoolExecutor() as pool:
         first = pool.submit(paid)
         has_died.wait()
-        # Nobody else has a reason to start the next node.
-        while subprocess.run([PROGRAM, "api", "--no-daemon"], check=False).returncode != 0:
-            time.sleep(0.05)
-        time.sleep(1)
+        for death in range(deaths):
+            if death:
+                subprocess.run([PROGRAM, "stop"], check=True)
+            # Nobody else has a reason to start the next node.
+            while subprocess.run([PROGRAM, "api", "--no-daemon"], check=False).returncode != 0:
+                time.sleep(0.05)
+            time.sleep(1)
         second = pool.submit(paid)
         time.sleep(0.5)
         may_end.set()

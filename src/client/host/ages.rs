@@ -72,6 +72,11 @@ impl Host {
         Ok(preferred.map_or_else(|| self.now(), |record| record.observed_at))
     }
 
+    /// Waits a moment for the record of an answer that has just been fetched.
+    pub(crate) async fn until_recorded(&self, answer: &Answer) -> Result<(), EvalError> {
+        self.time_after(answer).await.map(drop)
+    }
+
     /// The answer came from a peer, and its record is not yet written locally.
     async fn wait_for_record(&self) -> Result<(), EvalError> {
         if simulated::current().is_some() {

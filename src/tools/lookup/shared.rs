@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::usable::Verdict;
 use super::{Asked, Hit};
 use crate::client::stream_reader::Source;
-use crate::error::{EvalError, LimitHit};
+use crate::error::{EvalError, LimitHit, NotHeld};
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::Dependency;
@@ -104,6 +104,29 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             Found::Miss(_) => {}
         }
         Ok(None)
+    }
+
+    /// As [`Self::find`], for a refresh. It waits for an observation that is under way on another
+    /// node, which would otherwise end after the refresh, and replace it with an older value.
+    pub(super) async fn find_to_replace(
+        &self,
+        asked: &Asked,
+    ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
+        let (question, old) = self.find(asked).await?;
+        if !self.is_paid() {
+            return Ok((question, old));
+        }
+        let not_before = match &old {
+            Ok(old) if old.question.id == question.id => self.host.time_after(&old.answer).await?,
+            _ => 0,
+        };
+        let terms = Terms { is_paid: true, not_before, ..Terms::default() };
+        match answer_or_turn(self.host.lookup_or_claim(question.request.clone(), terms).await)? {
+            Ok(_) => return self.find(asked).await,
+            Err(Turn::Ours(claim)) => claim.abandon("nobody waits for a refresh").await,
+            Err(_) => {}
+        }
+        Ok((question, old))
     }
 
     /// Follows the chain of questions to a usable reply, or to the turn to compute one.

@@ -11,7 +11,14 @@ const MINUTE: Duration = Duration::from_mins(1);
 
 /// Gives `now` if it runs.
 fn price(node: &Host, now: u32) -> Tool<(), u32, ToolError> {
-    let read = move |_: Call, (): ()| std::future::ready(Ok(now));
+    slow_price(node, now, Duration::ZERO)
+}
+
+fn slow_price(node: &Host, now: u32, takes: Duration) -> Tool<(), u32, ToolError> {
+    let read = move |_: Call, (): ()| async move {
+        tokio::time::sleep(takes).await;
+        Ok(now)
+    };
     node.tool("price", 1, read).observed().key(&())
 }
 
@@ -110,4 +117,67 @@ fn an_expired_answer_is_computed_again_in_its_place() {
             assert_eq!(fleet.evaluations("price"), payments);
         }
     });
+}
+
+#[test]
+fn an_answer_that_only_a_peer_holds_can_be_forgotten() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        call(&fleet, 1, 1).await;
+        fleet.sleep(MINUTE).await;
+        let forget = async |node: Host| price(&node, 1).forget(&()).await.unwrap();
+        assert!(fleet.spawn(0, forget).join().await);
+        fleet.sleep(MINUTE).await;
+        assert_eq!(call(&fleet, 2, 2).await, 2);
+    });
+}
+
+#[test]
+fn a_slow_run_that_began_before_a_refresh_does_not_undo_it() {
+    for has_expired_answer in [false, true] {
+        sim::fleet(3).seeds(2).run(async |fleet| {
+            if has_expired_answer {
+                call(&fleet, 0, 1).await;
+            }
+            fleet.sleep(2 * MINUTE).await;
+            let slow = fleet.spawn(0, async |node: Host| {
+                slow_price(&node, 2, MINUTE).max_age(MINUTE).call(&()).await.unwrap();
+            });
+            fleet.sleep(MINUTE / 4).await;
+            let refresh = async |node: Host| price(&node, 3).refresh(&()).await.unwrap().value;
+            assert_eq!(fleet.spawn(1, refresh).join().await, 3);
+            slow.join().await;
+            fleet.sleep(MINUTE).await;
+            for index in 0..3 {
+                assert_eq!(call(&fleet, index, 9).await, 3, "node {index}");
+            }
+        });
+    }
+}
+
+#[test]
+fn refresh_and_forget_reach_the_shared_answer_while_the_inner_tool_has_a_variant() {
+    fn report(node: &Host, now: u32) -> Tool<(), u32, ToolError> {
+        let inner = price(node, 0);
+        let write = move |call: Call, (): ()| {
+            let inner = inner.clone();
+            async move { call.ask(&inner, &()).await.map(|_| now).map_err(ToolError::from) }
+        };
+        node.tool("report", 1, write).observed().key(&())
+    }
+    for forgets in [false, true] {
+        sim::fleet(1).seeds(1).run(async |fleet| {
+            let agent = fleet.spawn(0, move |node: Host| async move {
+                assert_eq!(report(&node, 1).call(&()).await.unwrap().value, 1);
+                let variant = price(&node, 0).sample(1);
+                if forgets {
+                    assert!(report(&node, 2).forget(&()).await.unwrap());
+                } else {
+                    report(&node, 2).refresh(&()).await.unwrap();
+                }
+                drop(variant);
+                assert_eq!(report(&node, 3).call(&()).await.unwrap().value, 3);
+            });
+            agent.join().await;
+        });
+    }
 }

@@ -9,6 +9,7 @@ import contextlib
 import json
 import mmap
 import os
+import select
 import selectors
 import socket
 import struct
@@ -208,6 +209,11 @@ class Connection:
     def is_broken(self) -> bool:
         """Whether the node has closed the connection. Another thread may call this."""
         try:
+            # Only this shows the end behind bytes that have not been read.
+            if has_hung_up := getattr(select, "POLLRDHUP", 0):
+                poll = select.poll()
+                poll.register(self._socket, has_hung_up)
+                return any(events & has_hung_up for _, events in poll.poll(0))
             with selectors.DefaultSelector() as selector:
                 selector.register(self._socket, selectors.EVENT_READ)
                 if not selector.select(0):

@@ -12,6 +12,8 @@ from ._errors import Error
 from ._http import Body, Connection, finish
 
 _CHECK_SECONDS = 0.1
+# A node that ends at every start is not started for ever.
+_MAX_RESUMPTIONS = 16
 # How long a caller that only waits leaves the next node to the one whose function runs.
 HEAD_START_SECONDS = 1
 
@@ -29,18 +31,21 @@ class Watch:
             threading.Thread(target=self._run, args=arguments, name="evalmesh", daemon=True).start()
 
     def _run(self, connection: Connection, body: Callable[[], Body]) -> None:
-        while not connection.is_broken():
-            if self._has_ended.wait(_CHECK_SECONDS):
-                return
-        if self._has_ended.is_set():
-            return
         with contextlib.suppress(Error):
-            resumed = finish(_node.post("/v1/calls", body(), blocking=True))
-            with self._lock:
+            for _ in range(_MAX_RESUMPTIONS):
+                while not connection.is_broken():
+                    if self._has_ended.wait(_CHECK_SECONDS):
+                        return
                 if self._has_ended.is_set():
-                    resumed.close()
-                else:
-                    self._resumed = resumed
+                    return
+                connection = finish(_node.post("/v1/calls", body(), blocking=True))
+                with self._lock:
+                    if self._has_ended.is_set():
+                        connection.close()
+                        return
+                    if self._resumed:
+                        self._resumed.close()
+                    self._resumed = connection
 
     def end(self) -> Connection | None:
         """The response of the next node, if the call has been made again."""
