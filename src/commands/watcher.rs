@@ -57,6 +57,7 @@ use super::progress::Progress;
 use super::reasons::unrecordable::Unrecordable;
 use super::workspace::git;
 use super::workspace::origins::{Origin, Origins};
+use super::workspace::owner::Owner;
 use super::workspace::rules::{PathKind, Rules};
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
@@ -119,6 +120,8 @@ pub(super) struct Watcher<'a> {
     moved_entries: FastSet<PathBuf>,
     /// The units whose work is in each file that the command made from scratch.
     writers: HashMap<PathBuf, Vec<UnitId>>,
+    /// Who the paths belonged to before it first changed their attributes.
+    former_owners: HashMap<PathBuf, Option<Owner>>,
     /// The files that it gave a time.
     dated: HashSet<PathBuf>,
     /// The paths in tool caches that it accessed. Directories and missing paths count too, which
@@ -404,6 +407,7 @@ impl<'a> Watcher<'a> {
             moved_dirs: HashSet::new(),
             moved_entries: FastSet::default(),
             writers: HashMap::new(),
+            former_owners: HashMap::new(),
             dated: HashSet::new(),
             cache_files: BTreeSet::new(),
             needed_cache_files: HashSet::new(),

@@ -27,7 +27,7 @@ mod plain;
 
 mod streams;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::path::{Path, PathBuf};
@@ -60,6 +60,34 @@ pub(crate) struct Command {
     /// Whether [`is_empty_input`] held for standard input. The command may then read it and still
     /// be cached, so this must be part of the cache key.
     pub(crate) has_empty_stdin: bool,
+}
+
+impl Command {
+    /// The path to execute, once the directory is `cwd`; see [`spelled_program`].
+    fn spelled_program(&self) -> PathBuf {
+        let name = self.args.first().map_or(self.program.as_os_str(), OsString::as_os_str);
+        let path = self.env.iter().find(|(name, _)| name == "PATH").map(|(_, it)| it.as_os_str());
+        spelled_program(&self.program, name, path, &self.cwd)
+    }
+}
+
+/// The path by which a shell in `cwd` would execute `program`, which `name` stands for on the
+/// `search_path`. It may be relative. The kernel gives this path to a script as `$0`.
+pub(crate) fn spelled_program(
+    program: &Path,
+    name: &OsStr,
+    search_path: Option<&OsStr>,
+    cwd: &Path,
+) -> PathBuf {
+    let program = cwd.join(program);
+    let candidates = if name.as_encoded_bytes().contains(&b'/') {
+        vec![PathBuf::from(name)]
+    } else {
+        let dirs = search_path.into_iter().flat_map(std::env::split_paths);
+        dirs.map(|dir| if dir == Path::new("") { Path::new(".") } else { &dir }.join(name))
+            .collect()
+    };
+    candidates.into_iter().find(|it| cwd.join(it) == program).unwrap_or(program)
 }
 
 /// A process of the command, from its `fork` or from one of its `exec`s to the next.

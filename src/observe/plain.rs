@@ -157,7 +157,7 @@ pub(super) fn capture(
 
 /// Like [`run`], but forwards output with `write`.
 fn run_with(command: &Command, sink: &mut dyn EventSink, write: Write) -> io::Result<Ended> {
-    let mut child = std::process::Command::new(&command.program);
+    let mut child = std::process::Command::new(command.spelled_program());
     #[cfg(unix)]
     if let Some(name) = command.args.first() {
         std::os::unix::process::CommandExt::arg0(&mut child, name);

@@ -467,7 +467,9 @@ pub(super) fn exec(
 ) -> Result<u8, Failure> {
     use std::os::unix::process::CommandExt;
 
-    let mut command = std::process::Command::new(program);
+    let (cwd, path) = (std::env::current_dir().unwrap_or_default(), std::env::var_os("PATH"));
+    let spelled = observe::spelled_program(program, &argv[0], path.as_deref(), &cwd);
+    let mut command = std::process::Command::new(spelled);
     observe::restore_startup_state(&mut command);
     for name in withheld {
         command.env_remove(name);

@@ -23,6 +23,7 @@ use crate::commands::key::question::Question;
 use crate::commands::reasons::unrecordable::{MAX_WRITTEN_BYTES, MAX_WRITTEN_FILES, Unrecordable};
 use crate::commands::watcher::{Changed, Observed};
 use crate::commands::workspace::origins::Origin;
+use crate::commands::workspace::owner::Owner;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 use crate::observe::{self, Opened};
@@ -30,7 +31,7 @@ use crate::observe::{self, Opened};
 pub(crate) const PERMISSION_BITS: u32 = 0o777;
 /// Setuid, setgid and sticky. A command that writes a file with one of them is not recorded.
 pub(crate) const SPECIAL_BITS: u32 = 0o7000;
-/// The only special bit that counts for a directory. Setgid is inherited from its parent.
+/// The only special bit that counts for a directory. Setgid belongs to its [`Owner`].
 const STICKY: u32 = 0o1000;
 /// In a sparse file, each block of this many zeros is restored as a hole.
 const BLOCK_BYTES: usize = 4096;
@@ -158,8 +159,8 @@ fn pack_entry(path: &Path, data: &mut Vec<u8>) -> Result<Entry, Unrecordable> {
     let Ok(metadata) = fs::symlink_metadata(path) else { return Ok(Entry::Removed) };
     let unrestorable = || Unrecordable::UnrestorableChange(path.to_owned());
     let mode = metadata.mode() & PERMISSION_BITS;
-    if !input::attributes(path).is_empty() || metadata.uid() != rustix::process::geteuid().as_raw()
-    {
+    let has_usual_owner = Owner::of(path) == Some(Owner::of_new(path, metadata.is_dir()));
+    if !input::attributes(path).is_empty() || !has_usual_owner {
         Err(unrestorable())
     } else if metadata.is_symlink() {
         let target = fs::read_link(path).map_err(|_| unrestorable())?;

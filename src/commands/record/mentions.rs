@@ -36,6 +36,8 @@ const MIN_NAME_LEN: usize = 4;
 const MIN_WORKSPACE_NAME_LEN: usize = 3;
 /// Larger files outside the workspace are data, whatever their names.
 const MAX_SETTINGS_BYTES: usize = 64 * 1024;
+/// Where the scripts of the operating system are.
+const SYSTEM_DIRS: [&str; 4] = ["/bin", "/usr/bin", "/usr/lib", "/usr/share"];
 /// Variables whose values count as whole words, however short they are.
 const USER_NAMES: [&str; 2] = ["USER", "LOGNAME"];
 
@@ -95,6 +97,9 @@ pub(crate) fn find(
         _ => {
             found.extend(names.add_read_files(observed, &printed_locations));
             found.extend(named_outside(&observed.read_outside, dirs));
+            if question.part.is_some() {
+                names.add_scripts(&observed.read_outside);
+            }
             // The command can only have got that name from the path.
             let is_produced = |name| produced.iter().any(|text| has_word(text, name));
             if names.unexplained_name.is_some_and(is_produced) {
@@ -164,8 +169,14 @@ fn has_word(text: &[u8], word: &[u8]) -> bool {
 /// The variables that a compiler has asked for, whether they were set or not. rustc names them in
 /// its dependency file, as `# env-dep:NAME=VALUE` or `# env-dep:NAME`.
 fn reported_variables(rule: &PartRule, observed: &Observed) -> Vec<Input> {
+    let mut files =
+        observed.changes.iter().filter(|it| rule.is_dependency_file(&it.path)).peekable();
+    // Without a report, code that runs within the compiler may have read any.
+    if rule.loads_macros && files.peek().is_none() {
+        return vec![Input::new(Kind::Variable, ALL_VARIABLES)];
+    }
     let mut found = Vec::new();
-    for change in observed.changes.iter().filter(|it| rule.is_dependency_file(&it.path)) {
+    for change in files {
         let text = fs::read(&change.path).unwrap_or_default();
         let lines = text.split(|byte| *byte == b'\n');
         for comment in lines.filter_map(|line| line.strip_prefix(b"#")) {
@@ -244,6 +255,15 @@ impl<'a> Names<'a> {
             found.extend(self.add_own_file(path, text));
         }
         found
+    }
+
+    /// Searches the scripts among files outside the project, except the system's. A whole would
+    /// have found the variables that it gives to them in its own files, which a nested run lacks.
+    fn add_scripts(&mut self, outside: &[PathBuf]) {
+        let is_of_system = |path: &&PathBuf| SYSTEM_DIRS.iter().any(|dir| path.starts_with(dir));
+        let texts =
+            outside.iter().filter(|it| !is_of_system(it)).filter_map(|it| read_searched_text(it));
+        texts.filter(|text| text.starts_with(b"#!")).for_each(|text| self.add_variables(&text));
     }
 
     /// Searches a file of the project. Returns the input for where that is, if it counts.

@@ -24,6 +24,7 @@ use crate::commands::key::input::is_absent;
 use crate::commands::key::locations::local_text;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::workspace::origins::{Origin, Origins};
+use crate::commands::workspace::owner::SET_GROUP_BIT;
 use crate::commands::workspace::staleness::Staleness;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
@@ -31,9 +32,6 @@ use crate::observe::{self, Change as Event, Opened};
 
 /// The difference between the times of two restored files that were not written at once.
 const TIME_STEP: Duration = Duration::from_micros(1);
-
-/// A new directory has it if its parent does.
-const SET_GROUP_BIT: u32 = 0o2000;
 
 /// The changes that a replay has to make.
 pub(crate) struct Plan<'a> {

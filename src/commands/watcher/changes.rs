@@ -18,6 +18,7 @@ use crate::commands::key::confinement;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
+use crate::commands::workspace::owner::Owner;
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 use crate::observe::{self, Change};
@@ -45,6 +46,9 @@ impl Watcher<'_> {
             && !input::attributes(&resolved).is_empty()
         {
             self.mark_unrecordable(Unrecordable::UnrestorableChange(resolved.clone()));
+        }
+        if matches!(change, Change::SetAttributes | Change::SetOfLink) && !self.is_new(&resolved) {
+            self.former_owners.entry(resolved.clone()).or_insert_with(|| Owner::of(&resolved));
         }
         if matches!(change, Change::Truncate | Change::Write) {
             self.reject_foreign_fifo(&resolved);

@@ -6,6 +6,7 @@ pub(super) mod environment;
 pub(super) mod git;
 pub(super) mod history;
 pub(super) mod origins;
+pub(super) mod owner;
 pub(super) mod rules;
 pub(super) mod settings;
 pub(super) mod staleness;

@@ -243,7 +243,7 @@ fn spawn(
     mut supervisor: Supervisor,
     is_embedded: bool,
 ) -> io::Result<Child> {
-    let mut builder = std::process::Command::new(command.cwd.join(&command.program));
+    let mut builder = std::process::Command::new(command.spelled_program());
     if let Some(name) = command.args.first() {
         builder.arg0(name);
     }

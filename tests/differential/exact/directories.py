@@ -67,3 +67,22 @@ class Directories(Case):
         self.passes(f"{sys.executable} verify.py")
         self.prepare(f"{sys.executable} -m compileall dist")
         self.assert_fails_as_bare(f"{sys.executable} verify.py")
+
+    @needs("root")
+    def test_owners_and_groups_are_as_after_the_bare_command(self):
+        self.checkout({"file": ""})
+        for command, before in [
+            ("install -d -m 2775 out", "true"),
+            ("chmod g+s out", "mkdir out"),
+            ("chmod g-s out", "mkdir -m 2755 out"),
+            ("install -g 1 file out", "true"),
+            ("chgrp 1 out", "touch out"),
+            ("chown 0 out", "touch out; chown 1 out"),
+        ]:
+            with self.subTest(command):
+                states = set()
+                for run in [self.bare, self.passes, self.passes]:
+                    self.prepare(f"rm -rf out; {before}")
+                    run(command)
+                    states.add(self.prepare("stat -c '%a %u %g' out"))
+                self.assertEqual(len(states), 1, states)

@@ -289,3 +289,11 @@ class Processes(Case):
         self.prepare("cc app.c -o app")
         done = self.passes("./app")
         self.assertEqual(done.stdout, "TracerPid:\t0\n", done)
+
+    def test_a_script_gets_its_path_as_it_was_typed(self):
+        self.checkout({"tools/show": sh('echo "$0"'), "job": sh("$RUN tools/show")})
+        for command in ["tools/show", "./job", "--timeout 1m ./tools/../tools/show"]:
+            typed = "tools/show" if command == "./job" else command.split()[-1]
+            self.assertEqual(self.passes(command).stdout, f"{typed}\n")
+        path = f"tools:{self.env['PATH']}"
+        self.assertEqual(self.passes("show", PATH=path).stdout, "tools/show\n")

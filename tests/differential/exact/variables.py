@@ -173,3 +173,22 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
         self.passes("make -j2")
         self.prepare("rm liba.rlib a.d")
         self.assertNotIn("jobserver", self.passes("make").stderr)
+
+    def test_a_nested_run_of_an_outside_script_reads_an_ambient_variable(self):
+        self.checkout({
+            "../bin/stamp": sh('echo "$BUILD_ID"'),
+            "job": sh('BUILD_ID=$BUILD_ID $RUN stamp'),
+        })
+        path = f"{self.base}/bin:{self.env['PATH']}"
+        for number in ["41", "42"]:
+            self.assertEqual(self.passes("./job", BUILD_ID=number, PATH=path).stdout, f"{number}\n")
+
+    @needs("cargo", "x86-64")
+    def test_the_dependency_file_of_rustc_has_an_unusual_name(self):
+        self.checkout({
+            "a.rs": 'pub const ID: &str = env!("BUILD_ID");\n',
+            "job": sh("rustc --crate-type=lib --emit=dep-info=a.dep,link a.rs", "cat a.dep"),
+        })
+        for number in ["41", "42"]:
+            self.prepare("rm -f liba.rlib a.dep")
+            self.assertIn(f"BUILD_ID={number}", self.passes("./job", BUILD_ID=number).stdout)

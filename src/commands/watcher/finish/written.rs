@@ -10,6 +10,7 @@ use crate::commands::key::input;
 use crate::commands::key::input::is_absent;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::{Exposure, Watcher, exists};
+use crate::commands::workspace::owner::Owner;
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 use crate::memo::state::absent;
@@ -29,6 +30,7 @@ impl Watcher<'_> {
     /// Returns the files that the command wrote together with all that it removed, and the paths
     /// that a replay must restore.
     pub(super) fn written_or_removed(&self) -> Result<(Vec<PathBuf>, Vec<Changed>), Unrecordable> {
+        self.reject_new_owners()?;
         let (mut files, mut changes) = (Vec::new(), Vec::new());
         for (path, changed) in &self.changed {
             // A directory that the command created or moved here has only new contents, so walk all
@@ -83,6 +85,17 @@ impl Watcher<'_> {
             }
         }
         Ok((files, changes))
+    }
+
+    /// A `chown` alone leaves the fingerprint of a path as it was.
+    fn reject_new_owners(&self) -> Result<(), Unrecordable> {
+        let has_new_owner = |(path, former): &(&PathBuf, &Option<Owner>)| {
+            self.rules.is_restored(path) && Owner::of(path).is_some_and(|now| Some(now) != **former)
+        };
+        match self.former_owners.iter().find(has_new_owner) {
+            Some((path, _)) => Err(Unrecordable::UnrestorableChange(path.clone())),
+            None => Ok(()),
+        }
     }
 
     /// The changed paths in which the work of another process would falsify the answer.
