@@ -165,9 +165,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             };
             let (reply, question) =
                 self.run_alone(&asked, question, recorded.ok(), records).await?;
-            if let Some(question) = question.as_ref().filter(|_| is_refresh) {
+            if is_refresh {
                 // The caller gets the reply in any case, since it may have cost money.
-                drop(Box::pin(self.forget_shared(&asked, question)).await);
+                drop(Box::pin(self.forget_replaced(&asked, &reply, question.as_ref())).await);
             }
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
         }

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -230,3 +230,22 @@ def test_a_suspended_node_holds_a_caller_up_once(is_async, monkeypatch):
                 assert [double(n) for n in range(200)] == list(range(0, 400, 2))
         finally:
             process.kill()
+
+
+@tool
+def read_note(call: Call) -> str:
+    return call.read_text("note")
+
+
+def test_a_worker_that_a_tool_has_forked_does_not_keep_its_directory(node):
+    Path("other").mkdir()
+    Path("other/note").write_text("other")
+    Path("note").write_text("here")
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+
+        @tool(observed=True, version=1, key=None, dir="other")
+        def forks() -> str:
+            return pool.submit(read_note).result()
+
+        assert forks() == "other"
+        assert [pool.submit(read_note).result() for _ in range(2)] == ["here"] * 2

@@ -5,6 +5,8 @@ use serde::Serialize;
 use super::{Asked, Hit};
 use crate::error::EvalError;
 use crate::memo::dependency::{Dependency, Fingerprints};
+use crate::reply::Reply;
+use crate::request::Class;
 use crate::tools::nested::DefinitionsByName;
 use crate::tools::question::{MAX_CHAIN_LEN, Question};
 use crate::tools::variants::outer;
@@ -18,6 +20,32 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     pub(in crate::tools) async fn forget_hit(&self, hit: &Hit) -> Result<bool, EvalError> {
         self.host.until_recorded(&hit.answer).await?;
         Ok(!self.host.forget(Forget::Answer(hit.question.id)).await?.is_empty())
+    }
+
+    /// Retracts what a lookup would still find in place of the `reply` of a refresh. `recorded` is
+    /// the reply's question, if it has been recorded.
+    pub(super) async fn forget_replaced(
+        &self,
+        asked: &Asked,
+        reply: &Reply,
+        recorded: Option<&Question>,
+    ) -> Result<(), EvalError> {
+        if recorded.is_none() && !reply.status.is_ok() {
+            return Ok(());
+        }
+        // Another observation that is found after a recorded one is a later one.
+        let may_be_hidden = recorded.is_none_or(|it| it.request.class != Class::Observed);
+        for _ in 0..MAX_CHAIN_LEN {
+            let (question, found) = self.find(asked).await?;
+            match found {
+                Ok(hit) if may_be_hidden && hit.answer.reply.answer() != reply.answer() => {
+                    self.host.until_recorded(&hit.answer).await?;
+                    self.host.retract(hit.question.id, hit.answer.reply.answer()).await?;
+                }
+                _ => return self.forget_shared(asked, &question).await.map(drop),
+            }
+        }
+        Ok(())
     }
 
     /// While several tools have the name of an inner one, this copy has answers of its own. This

@@ -116,6 +116,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         if !self.is_paid() {
             return Ok((question, old));
         }
+        // A run that adds a dependency would end beyond what a lookup walks, so it starts anew.
+        if question.lists.len() + 1 >= MAX_CHAIN_LEN {
+            return Ok((asked.first.clone(), old));
+        }
         let not_before = match &old {
             Ok(old) if old.question.id == question.id => self.host.time_after(&old.answer).await?,
             _ => 0,

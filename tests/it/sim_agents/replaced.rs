@@ -181,3 +181,26 @@ fn refresh_and_forget_reach_the_shared_answer_while_the_inner_tool_has_a_variant
         });
     }
 }
+
+#[test]
+fn a_refresh_that_is_not_recorded_retracts_the_old_answer() {
+    fn dated(node: &Host, now: u32) -> Tool<(), u32, ToolError> {
+        let read = move |call: Call, (): ()| {
+            if now == 2 {
+                let _ = call.now();
+            }
+            std::future::ready(Ok(now))
+        };
+        node.tool("dated", 1, read).observed().key(&())
+    }
+    sim::fleet(2).seeds(1).run(async |fleet| {
+        let agent = fleet.spawn(0, async |node: Host| {
+            dated(&node, 1).call(&()).await.unwrap();
+            assert_eq!(dated(&node, 2).refresh(&()).await.unwrap().id, None);
+        });
+        agent.join().await;
+        fleet.sleep(MINUTE).await;
+        let call = async |node: Host| dated(&node, 3).call(&()).await.unwrap().value;
+        assert_eq!(fleet.spawn(1, call).join().await, 3);
+    });
+}

@@ -63,6 +63,11 @@ class Exchange:
         self, tool: Definition, args: tuple[Any, ...], kwargs: dict[str, Any], blocking: bool
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
+        self._process = os.getpid()
+        self._begin()
+
+    def _begin(self) -> None:
+        tool, args, kwargs, blocking = self.tool, self._args, self._kwargs, self._blocking
         self.is_memoised = tool.identity.given.is_memoised
         # The cached items that the caller has got, and those of them that the node will send again.
         self._given: list[Any] = []
@@ -212,7 +217,12 @@ class Exchange:
             if error.kind != "not_found" or not self._parent:
                 raise
         # The node no longer has the claim of the enclosing call.
-        self._parent._is_volatile, self._parent = True, None
+        parent, self._parent = self._parent, None
+        parent._is_volatile = True
+        if parent._process != self._process:
+            # A forked worker has outlived that call, whose directory and tape no longer apply.
+            parent.is_closed = True
+            self._begin()
         return await self._open()
 
     async def look_up(self) -> list[Any]:
