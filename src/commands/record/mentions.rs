@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use memchr::memmem;
 
-use crate::commands::config::part::{PartKind, PartRule};
+use crate::commands::config::part::{Part, PartKind, PartRule};
 use crate::commands::key::input;
 use crate::commands::key::input::{
     ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind, NAMED_PARENTS,
@@ -82,7 +82,11 @@ pub(crate) fn find(
     reject_secrets(question, &shared)?;
 
     let mut names = Names::new(question, observed);
+    // The key lacks the workspace's path, so a path in an argument does not explain its name.
+    let unexplained_name = names.unexplained_name;
     found.extend(names.add_text(&question.cwd, line.as_bytes()));
+    let keyed_line = locations::portable_text(line.as_bytes(), dirs);
+    names.unexplained_name = unexplained_name.filter(|name| !has_word(&keyed_line, name));
     names.add_files(line.as_bytes());
     // `env` prints the names of variables whose values are too short to be found.
     for text in &printed.streams {
@@ -91,6 +95,7 @@ pub(crate) fn find(
     match &question.part {
         Some(part) if part.rule.kind == PartKind::Compiler => {
             found.extend(reported_variables(&part.rule, observed));
+            found.extend(named_by_libraries(part, observed, dirs));
         }
         // All that a search could find counts anyway.
         Some(_) if question.is_implicit() && question.cwd.starts_with(&dirs.workspace) => {}
@@ -186,6 +191,21 @@ fn reported_variables(rule: &PartRule, observed: &Observed) -> Vec<Input> {
         }
     }
     found
+}
+
+/// The input for the workspace, if a library that a compiler has read leads into it by its path. A
+/// linker follows the run path of a shared library, and the members of a thin archive.
+fn named_by_libraries(part: &Part, observed: &Observed, dirs: &BaseDirs) -> Option<Input> {
+    let workspace = Location::Workspace.path(dirs)?;
+    let is_library = |path: &&PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_crate = part.searched_dirs.iter().any(|dir| path.starts_with(dir));
+        !is_crate && name.split('.').skip(1).any(|suffix| ["so", "a"].contains(&suffix))
+    };
+    let leads_in =
+        |text: Vec<u8>| !text.starts_with(b"!<arch>") && memmem::find(&text, workspace).is_some();
+    let libraries = observed.read.iter().map(|(path, _)| path).filter(is_library);
+    libraries.flat_map(fs::read).any(leads_in).then(|| Input::location(Location::Workspace))
 }
 
 /// Finds the names of ambient variables and of probed files.

@@ -12,6 +12,7 @@
 mod descriptors;
 mod handlers;
 mod network;
+mod raw_path;
 mod stand_ins;
 
 use std::ffi::{OsString, c_int};
@@ -22,6 +23,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use self::raw_path::RawPath;
 use super::calls::{self, LAST_KNOWN_SYSCALL, PathArg, Syscall, has_flag, int_arg};
 use super::filter::{Filter, NATIVE_ARCH};
 use super::inherited::InheritedFiles;
@@ -61,14 +63,6 @@ pub(super) struct Observer {
     signals: SignalWatch,
     /// Whether a process has entered a sandbox, which a replay of its parts would ignore.
     has_sandbox: bool,
-}
-
-/// An unresolved path argument.
-struct RawPath {
-    /// The directory that a relative path starts from, or `AT_FDCWD`.
-    dirfd: c_int,
-    /// Empty if the call refers to `dirfd` itself, which may then be any open file.
-    bytes: Vec<u8>,
 }
 
 impl Observer {
@@ -515,7 +509,7 @@ impl Observer {
         raw: RawPath,
         sink: &mut dyn EventSink,
     ) -> Target {
-        let RawPath { dirfd, bytes } = raw;
+        let RawPath { dirfd, bytes } = raw.without_own_directory();
         let mut base = Vec::new();
         if !bytes.starts_with(b"/") {
             let entry = match dirfd {
@@ -557,22 +551,6 @@ impl Observer {
         if sys::is_waiting(self.listener(), notification.id) {
             sink.on_untracked(Untracked::Unreadable);
         }
-    }
-}
-
-impl RawPath {
-    /// Refers to an open descriptor itself.
-    fn from_fd(argument: u64) -> Self {
-        Self { dirfd: int_arg(argument), bytes: Vec::new() }
-    }
-
-    fn names_directory(&self) -> bool {
-        self.bytes.ends_with(b"/") || self.bytes.ends_with(b"/.")
-    }
-
-    /// A path from the working directory.
-    fn from_cwd(bytes: Vec<u8>) -> Self {
-        Self { dirfd: libc::AT_FDCWD, bytes }
     }
 }
 

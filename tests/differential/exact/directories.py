@@ -1,5 +1,7 @@
 """An answer depends on a directory being there, or not being there."""
 
+import os
+import struct
 import sys
 
 from .support import Case, needs, sh
@@ -86,3 +88,12 @@ class Directories(Case):
                     run(command)
                     states.add(self.prepare("stat -c '%a %u %g' out"))
                 self.assertEqual(len(states), 1, states)
+
+    def test_a_default_acl_decides_the_mode_of_an_output(self):
+        self.checkout({})
+        self.passes("cp title copy")
+        entries = [struct.pack("<HHi", tag, rights, -1) for tag, rights in [(1, 7), (4, 7), (32, 0)]]
+        os.setxattr(self.here, "system.posix_acl_default", struct.pack("<I", 2) + b"".join(entries))
+        self.prepare("rm copy")
+        self.passes("cp title copy")
+        self.assertEqual(self.prepare("stat -c %a copy"), "640\n")

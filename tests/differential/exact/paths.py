@@ -301,3 +301,31 @@ unsigned id = type_id<decltype(lambda)>();\n"""
         self.prepare("rm where; ln -s first ../link")
         self.passes("./job", PWD=f"{self.base}/link")
         self.assertEqual(self.read("where"), f"{self.base}/link\n")
+
+    def test_a_script_that_is_started_by_its_absolute_path_takes_the_checkouts_name(self):
+        script = sh('cd "$(dirname "$0")"', "here=$(pwd -P)", 'echo > "${here##*/}.pkg"')
+        for name in ["proj", "clone"]:
+            self.checkout({"pack": script, "title": ""}, name)
+            self.passes('"$PWD/pack"')
+            self.assertTrue((self.here / f"{name}.pkg").exists())
+
+    @needs("make", "cc", "x86-64")
+    def test_a_link_follows_the_run_path_of_a_library_into_the_former_checkout(self):
+        self.checkout({
+            "a.c": "int b(void); int a(void) { return b(); }\n",
+            "b.c": "int b(void) { return 0; }\n",
+            "m.c": "int a(void); int main(void) { return a(); }\n",
+            "job": sh("cat title", "cc m.c -L. -la -o app"),
+        })
+        self.prepare("mkdir lib; cc -shared b.c -o lib/libb.so")
+        self.prepare('cc -shared a.c -Llib -lb -Wl,-rpath,"$PWD/lib" -o liba.so')
+        self.passes("./job")
+        self.here = self.here.rename(self.base / "second")
+        self.prepare("rm app")
+        self.assert_fails_as_bare("./job")
+
+    def test_a_file_is_read_through_the_parent_of_the_directory_in_proc(self):
+        self.checkout({"job": sh("cd gates", "cat /proc/self/cwd/../title")})
+        self.passes("./job")
+        self.retitle()
+        self.assertEqual(self.passes("./job").stdout, self.read("title"))
