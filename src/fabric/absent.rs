@@ -18,9 +18,14 @@ pub(super) const PAID_PATIENCE: Duration = Duration::from_secs(5);
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 /// How long after the start it waits for the logs of those that have connected.
 const LOG_PATIENCE: Duration = Duration::from_secs(3);
+/// A node with peers works at each heartbeat. After so long without work, it was suspended.
+const MIN_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct Absences {
+    last_step_at: Time,
+    /// When this node last went on after it had been suspended.
+    woke_at: Option<Time>,
     /// When this node started, or joined its fleet.
     since: Time,
     /// When the connection of each member broke. Entries last for [`PAID_PATIENCE`].
@@ -33,6 +38,19 @@ impl Absences {
     pub(super) fn note_joined(&mut self, now: Time) {
         self.since = now;
         self.lost_at.clear();
+    }
+
+    /// Called before each input.
+    pub(super) fn note_step(&mut self, now: Time, has_peers: bool) {
+        if has_peers && now - self.last_step_at >= MIN_PAUSE {
+            self.woke_at = Some(now);
+        }
+        self.last_step_at = now;
+    }
+
+    /// Whether this node has just been suspended, so that the silence of peers says nothing.
+    fn is_waking(&self, now: Time) -> bool {
+        self.woke_at.is_some_and(|at| now - at < PAID_PATIENCE)
     }
 
     pub(super) fn expire(&mut self, now: Time) {
@@ -51,9 +69,14 @@ impl Fabric {
     /// Called when a peer has been removed.
     pub(super) fn note_lost(&mut self, now: Time, node: NodeId, peer: &Peer) {
         // With enough peers, connections are closed on purpose and not dialed again.
-        if peer.is_member() && peer.liveness(now) != Liveness::Dead && self.wants_peers() {
+        if peer.is_member() && self.may_respond(now, peer.liveness(now)) && self.wants_peers() {
             self.absences.lost_at.insert(node, now);
         }
+    }
+
+    /// Whether a peer in this state is worth waiting for.
+    pub(super) fn may_respond(&self, now: Time, liveness: Liveness) -> bool {
+        liveness != Liveness::Dead || self.absences.is_waking(now)
     }
 
     /// The members that are not connected, but are expected within [`PAID_PATIENCE`].
@@ -94,5 +117,22 @@ impl Fabric {
         let members = &self.fleet.members;
         let known = members.admissions().map(|(node, _)| node).chain([members.founder()]);
         known.filter(|node| *node != self.config.me && members.is_member(*node))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_between_steps_is_a_pause_only_if_there_were_peers() {
+        let at = |seconds| Time::default() + Duration::from_secs(seconds);
+        let mut absences = Absences::default();
+        absences.note_step(at(60), false);
+        absences.note_step(at(61), true);
+        assert!(!absences.is_waking(at(61)));
+        absences.note_step(at(90), true);
+        assert!(absences.is_waking(at(94)));
+        assert!(!absences.is_waking(at(95)));
     }
 }

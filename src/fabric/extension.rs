@@ -184,6 +184,7 @@ impl Fabric {
     /// Like [`Self::handle`], with the private inputs and outputs.
     pub(crate) fn handle_extended(&mut self, now: Time, input: ExtendedInput, out: &mut Outputs) {
         let step = &mut Step { now, out: &mut out.public, private: &mut out.private };
+        self.absences.note_step(now, !self.peers.is_empty());
         match input {
             ExtendedInput::Public(input) => self.on_input(step, input),
             ExtendedInput::Eval(question, terms) => self.on_eval(step, &question, terms),

@@ -310,6 +310,7 @@ impl Fabric {
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         debug_assert!(self.build.is_none(), "the private outputs would be lost");
         let step = &mut Step { now, out, private: &mut Vec::new() };
+        self.absences.note_step(now, !self.peers.is_empty());
         self.on_input(step, input);
         self.finish_step(step);
     }

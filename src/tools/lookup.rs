@@ -194,9 +194,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Returned, EvalError> {
         let replaced = old.as_ref().filter(|old| old.would_hide(&question)).map(Hit::key);
         let run = Run::new(self, question, &asked.arguments, replaced);
-        match old {
-            Some(old) if records && self.is_paid() => run.refresh(old.answer.reply.answer()).await,
-            _ => run.alone(records).await,
+        if old.is_some() && records && self.is_paid() {
+            run.refresh().await
+        } else {
+            run.alone(records).await
         }
     }
 

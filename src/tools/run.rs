@@ -211,12 +211,12 @@ impl Run {
         .await
     }
 
-    /// As [`Self::alone`], for an observation that takes the place of the answer `old`.
-    pub(super) async fn refresh(self, old: Digest) -> Result<Returned, EvalError> {
+    /// As [`Self::alone`], for an observation that takes the place of earlier ones.
+    pub(super) async fn refresh(self) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
             let (reply, recording) = run.evaluate(true).await?;
             let recorded = run.record_unclaimed(recording).await;
-            if let Some(full) = recorded.as_ref().filter(|_| reply.answer() != old) {
+            if let Some(full) = &recorded {
                 for id in BTreeSet::from([run.question.id, full.id]) {
                     // If this fails, as on a node of 490660e6, connected members still follow.
                     drop(run.host.call(calls::withdraw_replaced(id)).await);

@@ -261,6 +261,11 @@ impl Workspace {
 
     /// The sorted names of the files and directories that match a pattern.
     pub(crate) fn glob(&self, pattern: &str) -> io::Result<Vec<String>> {
+        let pattern = pattern.trim_start_matches("./");
+        if pattern.starts_with('/') {
+            let why = "a pattern must be relative to the tool's directory";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
         let glob = GlobBuilder::new(pattern).literal_separator(true).build();
         let glob = glob.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let matcher = glob.compile_matcher();

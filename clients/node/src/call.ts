@@ -105,7 +105,8 @@ export function readLocally(directory: string, kind: string, path: string): Outc
   }
 }
 
-function glob(directory: string, pattern: string): string[] {
+function glob(directory: string, given: string): string[] {
+  const pattern = given.replace(/^(\.\/)+/, "");
   const matcher = new RegExp(`^${translate(pattern)}$`, "s");
   const prefix = /^[^*?[{\\]*\//.exec(pattern)?.[0] ?? "";
   return [...walk(directory, prefix)].filter((path) => matcher.test(path)).sort();

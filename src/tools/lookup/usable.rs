@@ -125,9 +125,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let not_before = Terms::earliest(now, used.max_age);
         let terms = Terms { is_paid: self.is_paid(), not_before, ..Terms::default() };
         let mut found = self.host.answer_on_terms(used.id, used.accept.clone(), terms).await?;
-        if let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer)
-            && self.is_paid()
-        {
+        if let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer) {
             // The outer reply may have come from a member that has replaced this answer already.
             let terms = Terms { not_before: self.host.time_after(other).await?, ..terms };
             found = self.host.answer_on_terms(used.id, used.accept, terms).await?;

@@ -204,3 +204,24 @@ fn a_refresh_that_is_not_recorded_retracts_the_old_answer() {
         assert_eq!(fleet.spawn(1, call).join().await, 3);
     });
 }
+
+#[test]
+fn a_refresh_that_confirms_the_value_reaches_a_member_that_was_off() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        assert_eq!([call(&fleet, 0, 1).await, call(&fleet, 1, 9).await], [1, 1]);
+        fleet.sleep(2 * MINUTE).await;
+        fleet.crash(1);
+        let agent = fleet.spawn(0, async |node: Host| {
+            price(&node, 2).max_age(MINUTE).call(&()).await.unwrap();
+            price(&node, 2).refresh(&()).await.unwrap();
+        });
+        agent.join().await;
+        fleet.crash(0);
+        for index in [0, 1] {
+            fleet.sleep(MINUTE).await;
+            fleet.restart(index);
+        }
+        fleet.sleep(MINUTE).await;
+        assert_eq!(call(&fleet, 1, 9).await, 2);
+    });
+}

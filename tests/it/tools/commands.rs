@@ -287,3 +287,28 @@ async fn a_tool_with_a_command_is_a_hit_on_its_tape() {
     project.write("a", "two");
     assert_eq!(project.sh("cat a").await, ran("two"));
 }
+
+#[tokio::test]
+async fn a_replayed_command_expires_before_the_tool_that_has_replayed_it() {
+    let node = Node::builder().start().unwrap();
+    let mut project = Project::new(&node.clone().into(), &[]);
+    let (script, minute) = ("date +%N", Duration::from_mins(1));
+    project.tool = project.tool.max_age(10 * minute);
+    let (first, _) = project.sh(script).await;
+    node.advance_clock(8 * minute);
+    project.tool.forget(&words(&["sh", "-c", script])).await.unwrap();
+    assert_eq!(project.sh(script).await, (first.clone(), true));
+    assert_eq!(project.sh(script).await, (first.clone(), false));
+    node.advance_clock(4 * minute);
+    assert_ne!(project.sh(script).await.0, first);
+}
+
+#[tokio::test]
+async fn a_pattern_may_begin_with_the_current_directory_but_not_with_the_root() {
+    let (host, dir) = (in_memory(), tempfile::tempdir().unwrap());
+    fs::write(dir.path().join("a.py"), "").unwrap();
+    let list = async |call: Call, pattern: String| Ok::<_, ToolError>(call.glob(&pattern).await?);
+    let list = host.tool("list", 1, list).in_dir(dir.path());
+    assert_eq!(list.call(&"./*.py".to_owned()).await.unwrap().value, ["a.py"]);
+    assert!(list.call(&"/*".to_owned()).await.is_err());
+}

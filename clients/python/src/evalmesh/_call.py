@@ -108,6 +108,7 @@ def read_locally(directory: str, kind: str, path: str) -> dict[str, Any]:
 
 
 def _glob(directory: str, pattern: str) -> Iterator[str]:
+    pattern = re.sub(r"^(\./)+", "", pattern)
     matches = re.compile(_translate(pattern), re.DOTALL).fullmatch
     prefix = re.split(r"[*?[{\\]", pattern)[0].rpartition("/")[0]
     for parent, directories, files in os.walk(os.path.join(directory, prefix)):

@@ -20,7 +20,7 @@ use crate::fabric::flight::ask::AskKind;
 use crate::fabric::flight::waiter::Waiter;
 use crate::fabric::flight::{Compute, Flight};
 use crate::fabric::time::TimerKey;
-use crate::fabric::{Fabric, FlightId, Liveness, Output, Step, Time, Timer};
+use crate::fabric::{Fabric, FlightId, Output, Step, Time, Timer};
 use crate::id::{ContentId, NodeId};
 use crate::limits::MAX_FOLLOWED;
 use crate::message::{AskId, Extension, Lease, Message, SHARING_PROTOCOL, SharingMessage};
@@ -162,7 +162,8 @@ impl Fabric {
     fn awaited_by_poll(&self, now: Time, flight: &Flight) -> BTreeSet<NodeId> {
         let Compute::Polling(poll) = &flight.compute else { return BTreeSet::new() };
         let mut awaited = self.expected_members(now);
-        awaited.extend(self.live_peers().filter(|it| self.liveness(now, *it) != Liveness::Dead));
+        awaited
+            .extend(self.live_peers().filter(|it| self.may_respond(now, self.liveness(now, *it))));
         awaited.retain(|member| flight.accept.allows(*member) && !poll.refused.contains(member));
         awaited
     }

@@ -12,6 +12,7 @@ use crate::memo::dependency::Dependency;
 use crate::memo::state::BaseDirs;
 use crate::record::RootKind;
 use crate::tools::Call;
+use crate::tools::nested::UsedAnswer;
 
 /// The output, and why the command's inputs are not tracked if they are not.
 type Ran = (Output, Result<(), String>);
@@ -49,6 +50,11 @@ fn track(call: &Call, basis: Basis) -> Result<(), String> {
     let mut tracked = call.tracked();
     for (dependency, fingerprint) in dependencies {
         tracked.insert(dependency, fingerprint);
+    }
+    // The command may have been replayed, and then expires before the tool's own answer.
+    if let Some(max_age) = call.host.age_limit().filter(|_| call.host.tape_path().is_none()) {
+        let (max_age, accept) = (Some(max_age), call.host.accepted());
+        tracked.used.answers.insert(UsedAnswer { id, answer, max_age, accept, lists: Vec::new() });
     }
     Ok(())
 }
