@@ -1,5 +1,6 @@
 //! A part that has missed, and is being observed.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -11,8 +12,8 @@ use crate::commands::progress::Progress;
 use crate::commands::reasons::no_part::NoPart;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
-use crate::commands::watcher::Watcher;
 use crate::commands::watcher::interference::{Mark, Writes};
+use crate::commands::watcher::{Changed, Watcher};
 use crate::commands::workspace::origins::Origins;
 use crate::commands::{FILE_CLOCK_LAG, wall_clock};
 use crate::observe::{EventSink, Process};
@@ -113,6 +114,13 @@ impl Running {
             if !question.is_implicit() && observed.restores_built_files() {
                 return Err(Unrecordable::NoPart(NoPart::NestedBuild));
             }
+            // A hit overwrites a compiler's files, but a macro may keep one that it finds.
+            if question.is_compiler()
+                && observed.has_run_own_code
+                && !are_named(&observed.changes, &question.argv, &question.cwd)
+            {
+                return Err(Unrecordable::NoPart(NoPart::OwnFiles));
+            }
             let outputs = std::mem::take(&mut observed.outputs);
             let mut answer = Answer::new(question, code, &run, cost, output, observed)?;
             writes.check(began, ended, &outputs)?;
@@ -120,4 +128,12 @@ impl Running {
             Ok(answer)
         })
     }
+}
+
+/// Whether an argument names each of these paths, or its directory other than `cwd` and above.
+fn are_named(changes: &[Changed], argv: &[String], cwd: &Path) -> bool {
+    let values = argv.iter().filter_map(|arg| arg.rsplit('=').next());
+    let named = values.filter_map(|value| cwd.join(value).canonicalize().ok());
+    let named: Vec<_> = named.filter(|path| !cwd.starts_with(path)).collect();
+    changes.iter().all(|change| named.iter().any(|path| change.path.starts_with(path)))
 }

@@ -26,6 +26,8 @@ pub(crate) enum NoPart {
     Arguments,
     #[error("a build tool in it has made files of the project, so only its compilers are parts")]
     NestedBuild,
+    #[error("code of the project has run in it, and its arguments do not name all its files")]
+    OwnFiles,
     #[error("it failed")]
     Failed,
     #[error("it ends sooner than a lookup would")]

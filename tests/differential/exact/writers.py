@@ -345,3 +345,18 @@ mkdir package && ln -s ../app package/link""")
 
     def test_a_nested_run_appends_to_a_log_that_is_open(self):
         self.check_shared_log("$RUN ./step")
+
+    @needs("cargo", "x86-64")
+    def test_a_macro_makes_a_file_that_the_user_then_edits(self):
+        self.checkout(crate({
+            "m/Cargo.toml": '[package]\nname = "m"\nedition = "2021"\n[lib]\nproc-macro = true\n',
+            "m/src/lib.rs": """use proc_macro::TokenStream;
+#[proc_macro] pub fn conf(_: TokenStream) -> TokenStream {
+if !std::path::Path::new("conf").exists() { std::fs::write("conf", "1").unwrap() }
+std::fs::read_to_string("conf").unwrap().parse().unwrap() }\n""",
+            "src/main.rs": 'fn main() { print!("{}", m::conf!()) }\n',
+        }, '[dependencies]\nm = { path = "m" }\n'))
+        self.passes("cargo build --release")
+        self.prepare("printf 2 > conf; rm -r target")
+        self.passes("cargo build --release")
+        self.assertEqual([self.read("conf"), self.prepare("target/release/app")], ["2", "2"])
