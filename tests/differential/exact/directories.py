@@ -92,7 +92,7 @@ class Directories(Case):
     def test_a_default_acl_decides_the_mode_of_an_output(self):
         self.checkout({})
         self.passes("cp title copy")
-        entries = [struct.pack("<HHi", tag, rights, -1) for tag, rights in [(1, 7), (4, 7), (32, 0)]]
+        entries = [struct.pack("<HHi", *entry, -1) for entry in [(1, 7), (4, 7), (32, 0)]]
         os.setxattr(self.here, "system.posix_acl_default", struct.pack("<I", 2) + b"".join(entries))
         self.prepare("rm copy")
         self.passes("cp title copy")
