@@ -6,6 +6,7 @@
 //! are frequent and small. Invariant: zeros are written only after the end of the data.
 
 use std::io;
+use std::sync::LazyLock;
 
 use super::limits::{
     MAX_SMALL_SYNC_BYTES, PREALLOCATE_AFTER_SYNCS, PREALLOCATED_MAX, PREALLOCATED_MIN,
@@ -13,7 +14,8 @@ use super::limits::{
 };
 use super::storage::{Storage, StorageFile};
 
-static ZEROS: [u8; PREALLOCATED_MAX] = [0; PREALLOCATED_MAX];
+/// An array would be stored in the executable.
+static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; PREALLOCATED_MAX]);
 
 /// How far a segment is preallocated, and what decides whether it is.
 pub(super) struct Preallocation {
