@@ -228,6 +228,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             watcher.adopt(&used.inputs);
             watcher.adopt_conditions(kind, used.inputs.keys());
             watcher.adopt_tools(&manifest.tools, &last_run);
+            watcher.adopt_untouched(&plan.untouched);
         });
         let staged = Manifest::stage(&used.reply, &plan, question).map_err(unwritable)?;
         let order = match staged.apply(&mut |path, change| self.on_change(path, change)) {

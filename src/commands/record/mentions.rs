@@ -277,13 +277,17 @@ impl<'a> Names<'a> {
         found
     }
 
-    /// Searches the scripts among files outside the project, except the system's. A whole would
-    /// have found the variables that it gives to them in its own files, which a nested run lacks.
+    /// Searches the texts outside the project. A whole would have found the variables that it gives
+    /// to them in its own files, which a nested run lacks. Of installed software, only scripts are
+    /// searched, and none of the system.
     fn add_scripts(&mut self, outside: &[PathBuf]) {
-        let is_of_system = |path: &&PathBuf| SYSTEM_DIRS.iter().any(|dir| path.starts_with(dir));
-        let texts =
-            outside.iter().filter(|it| !is_of_system(it)).filter_map(|it| read_searched_text(it));
-        texts.filter(|text| text.starts_with(b"#!")).for_each(|text| self.add_variables(&text));
+        let install_dirs = self.question.install_dirs();
+        for path in outside.iter().filter(|it| !SYSTEM_DIRS.iter().any(|dir| it.starts_with(dir))) {
+            let Some(text) = read_searched_text(path) else { continue };
+            if text.starts_with(b"#!") || !install_dirs.iter().any(|dir| path.starts_with(dir)) {
+                self.add_variables(&text);
+            }
+        }
     }
 
     /// Searches a file of the project. Returns the input for where that is, if it counts.

@@ -42,6 +42,8 @@ pub(crate) struct Plan<'a> {
     stamps: Vec<(PathBuf, Digest)>,
     /// All files that the command wrote, including those that are as it left them.
     pub(crate) files: Vec<(PathBuf, &'a PackedFile)>,
+    /// The other paths that are already as it left them, such as symlinks. They are not touched.
+    pub(crate) untouched: Vec<PathBuf>,
     /// Whether they are the outputs of a compiler, which overwrites whatever it finds.
     is_compiled: bool,
 }
@@ -67,6 +69,7 @@ impl<'a> Plan<'a> {
             pending: BTreeMap::new(),
             stamps: Vec::new(),
             files: Vec::new(),
+            untouched: Vec::new(),
             is_compiled,
         };
         for change in changes {
@@ -109,6 +112,8 @@ impl<'a> Plan<'a> {
                 && !(is_lock_file && is(change.after))
             {
                 plan.files.push((path, file));
+            } else if is(change.after) {
+                plan.untouched.push(path);
             }
         }
         match plan.without_parent_dir() {

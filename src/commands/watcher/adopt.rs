@@ -79,6 +79,14 @@ impl<'a> Watcher<'a> {
         }
     }
 
+    /// Takes the outputs that a replayed part has left alone, because they were right already. Its
+    /// whole does not restore them either, so it depends on their staying so.
+    pub(in crate::commands) fn adopt_untouched(&mut self, paths: &[PathBuf]) {
+        for path in paths {
+            self.on_access(path, if path.is_symlink() { Access::ReadLink } else { Access::Read });
+        }
+    }
+
     /// Takes the inputs that no event shows, whether the part ran or was replayed.
     ///
     /// A test or script depends on all variables and on where it is only because it does not know

@@ -1,5 +1,7 @@
 """A command learns as much from a part that hits as from one that runs."""
 
+import sys
+
 from .support import RUST_DELAY, Case, crate, needs, sh
 
 QUIET_CARGO = "[profile.dev]\nincremental = false\n"
@@ -79,3 +81,13 @@ class Adopted(Case):
         self.prepare("echo 'echo BROKEN; false' > t.sh; ! ctest -Q; echo true > t.sh")
         self.passes("./job")
         self.prepare("! grep -rq BROKEN Testing")
+
+    def test_an_output_of_a_part_was_right_already(self):
+        self.checkout({
+            "link.py": 'import os\nos.symlink("v1", "new")\nos.replace("new", "cur")\n',
+            "job": sh("cat title", f"$RUN {sys.executable} -I -S link.py"),
+        })
+        self.hit_parts("./job", "true")
+        self.prepare("rm cur")
+        self.passes("./job")
+        self.assertEqual(self.prepare("readlink cur"), "v1\n")

@@ -177,11 +177,13 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
     def test_a_nested_run_of_an_outside_script_reads_an_ambient_variable(self):
         self.checkout({
             "../bin/stamp": sh('echo "$BUILD_ID"'),
-            "job": sh('BUILD_ID=$BUILD_ID $RUN stamp'),
+            "../ci/stamp.sh": 'echo "$BUILD_ID"\n',
+            "job": sh("BUILD_ID=$BUILD_ID $RUN stamp", "$RUN sh ../ci/stamp.sh"),
         })
         path = f"{self.base}/bin:{self.env['PATH']}"
         for number in ["41", "42"]:
-            self.assertEqual(self.passes("./job", BUILD_ID=number, PATH=path).stdout, f"{number}\n")
+            done = self.passes("./job", BUILD_ID=number, PATH=path)
+            self.assertEqual(done.stdout.split(), [number] * 2)
 
     @needs("cargo", "x86-64")
     def test_the_dependency_file_of_rustc_has_an_unusual_name(self):
