@@ -170,10 +170,19 @@ impl Node {
         let ids = found.iter().map(|(id, _)| *id).collect();
         let (signed, saved) =
             if may_sign { self.withdraw(found.clone()).await? } else { (BTreeSet::new(), Ok(())) };
+        // Peers would apply the retraction of another producer's answer to an equal one that this
+        // node computes next.
+        let (cassette, me) = (self.cassette().clone(), self.id());
+        let mut unsigned: Vec<_> =
+            found.iter().copied().filter(|it| !signed.contains(it)).collect();
+        let only_own = move || {
+            unsigned.retain(|(id, answer)| cassette.has_answer_from(*id, *answer, me));
+            Ok(unsigned)
+        };
+        let unsigned = self.run_blocking(only_own).await?;
         for batch in found.chunks(RETRACTION_BATCH) {
             try_join_all(batch.iter().map(|(id, answer)| self.retract(*id, *answer))).await?;
         }
-        let unsigned: Vec<_> = found.into_iter().filter(|it| !signed.contains(it)).collect();
         if !unsigned.is_empty() {
             // The fabric, the node's protocol state machine, tells the peers.
             self.tell_fabric(Input::Retracted(unsigned)).await?;

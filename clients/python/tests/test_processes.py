@@ -249,3 +249,18 @@ def test_a_worker_that_a_tool_has_forked_does_not_keep_its_directory(node):
 
         assert forks() == "other"
         assert [pool.submit(read_note).result() for _ in range(2)] == ["here"] * 2
+
+
+def test_a_tool_that_gives_up_on_a_queued_task_is_not_cached(node):
+    is_free = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(is_free.wait)
+
+        @tool(observed=True, version=1, key=None)
+        def impatient() -> bool:
+            return pool.submit(pid_for, "queued").done()
+
+        try:
+            assert impatient.answer().id is None
+        finally:
+            is_free.set()

@@ -225,3 +225,18 @@ fn a_refresh_that_confirms_the_value_reaches_a_member_that_was_off() {
         assert_eq!(call(&fleet, 1, 9).await, 2);
     });
 }
+
+#[test]
+fn forgetting_a_copy_does_not_retract_the_equal_answer_that_follows() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        assert_eq!([call(&fleet, 1, 1).await, call(&fleet, 2, 9).await], [1, 1]);
+        fleet.sleep(MINUTE).await;
+        fleet.crash(1);
+        fleet.sleep(MINUTE).await;
+        fleet.spawn(2, async |node: Host| price(&node, 1).forget(&()).await.unwrap()).join().await;
+        for _ in 0..2 {
+            assert_eq!([call(&fleet, 2, 1).await, call(&fleet, 0, 9).await], [1, 1]);
+            fleet.sleep(2 * MINUTE).await;
+        }
+    });
+}

@@ -74,6 +74,8 @@ class Exchange:
         self._repeated: list[Any] = []
         # The nested calls whose results the function has not been given.
         self._open_children: set[Exchange] = set()
+        # The futures of its tasks in thread pools, which may not have reached their calls yet.
+        self.open_tasks: set[Any] = set()
         parent: Exchange | None = _variants.current.get()
         # A task that a tool started may outlive it.
         self._parent = parent if parent and not parent.is_closed else None
@@ -456,6 +458,8 @@ class Exchange:
             self._give_up(TypeError(_CHANGED))
         if self._claim or self._is_lost:
             self._is_volatile |= bool(self._open_children)
+            tasks = self.open_tasks.copy()
+            self._is_volatile |= any(task.cancelled() or not task.done() for task in tasks)
             if self.tool.has_changed(self.request, self._is_taped()):
                 self._is_volatile = True
                 warn_once(

@@ -97,7 +97,10 @@ def follow_pools() -> None:
             with within(run):
                 return task(*args, **kwargs)
 
-        return submit(pool, nested)
+        future = submit(pool, nested)
+        run.open_tasks.add(future)
+        future.add_done_callback(lambda it: it.cancelled() or run.open_tasks.discard(it))
+        return future
 
     ThreadPoolExecutor.submit = submit_nested  # type: ignore[method-assign]
 
