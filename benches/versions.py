@@ -22,7 +22,7 @@ from pathlib import Path
 INPUTS = 5000
 CARGO_TEST = ["cargo", "test", "--quiet", "--offline"]
 READ_INPUTS = ["sh", "-c", "cat inputs/* | wc -c"]
-HIT_ROUNDS, MISS_ROUNDS = 35, 7
+HIT_ROUNDS, MISS_ROUNDS = 35, 31
 # A file that is younger than two seconds is read again for each hit.
 SETTLE_SECONDS = 3
 
