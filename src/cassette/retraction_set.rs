@@ -9,15 +9,19 @@ use crate::id::{ContentId, NodeId};
 use crate::message::{Retraction, RetractionSummary};
 
 /// Retractions that are kept of one signer, in about 25 MB. The oldest go first. The limit is per
-/// signer, so that nobody can displace the retractions of others.
+/// signer, so that nobody can displace the retractions of others. Those of refreshes have a limit
+/// of their own, since there may be many more.
 const MAX_PER_SIGNER: usize = 64 * 1024;
+
+/// A signer, and whether it has refreshed an answer rather than retracted one.
+type Budget = (NodeId, bool);
 
 #[derive(Default)]
 pub(super) struct RetractionSet {
     by_number: BTreeMap<u64, Retraction>,
     by_question: BTreeSet<(ContentId, u64)>,
     /// The numbers of each signer's retractions, by their time and fingerprint.
-    by_signer: BTreeMap<NodeId, BTreeMap<(u64, u64), u64>>,
+    by_signer: BTreeMap<Budget, BTreeMap<(u64, u64), u64>>,
     pub(super) summary: RetractionSummary,
 }
 
@@ -42,7 +46,7 @@ impl RetractionSet {
             own.len() >= MAX_PER_SIGNER && own.keys().next() > Some(&age(new))
         };
         self.same_but_for_time(new).is_none_or(|known| known.until < new.until)
-            && !self.by_signer.get(&new.by).is_some_and(is_too_old)
+            && !self.by_signer.get(&budget(new)).is_some_and(is_too_old)
     }
 
     /// Adds a retraction in place of any that it implies. Returns whether it is new.
@@ -58,7 +62,7 @@ impl RetractionSet {
         self.summary.digest ^= new.fingerprint();
         self.by_number.insert(number, new);
         self.by_question.insert((new.id, number));
-        let own = self.by_signer.entry(new.by).or_default();
+        let own = self.by_signer.entry(budget(&new)).or_default();
         own.insert(age(&new), number);
         if own.len() > MAX_PER_SIGNER
             && let Some(oldest) = own.values().next().map(|number| self.by_number[number])
@@ -74,7 +78,8 @@ impl RetractionSet {
     }
 
     fn remove(&mut self, old: &Retraction) {
-        let Some(number) = self.by_signer.get_mut(&old.by).and_then(|own| own.remove(&age(old)))
+        let Some(number) =
+            self.by_signer.get_mut(&budget(old)).and_then(|own| own.remove(&age(old)))
         else {
             return;
         };
@@ -82,6 +87,10 @@ impl RetractionSet {
         self.by_question.remove(&(old.id, number));
         self.summary.digest ^= old.fingerprint();
     }
+}
+
+fn budget(retraction: &Retraction) -> Budget {
+    (retraction.by, retraction.answer == Retraction::NO_ANSWER)
 }
 
 fn age(retraction: &Retraction) -> (u64, u64) {
@@ -103,6 +112,17 @@ mod tests {
             of_anybody: false,
             signature: Signature::from_bytes([0; 64]),
         }
+    }
+
+    #[test]
+    fn refreshes_do_not_displace_the_retraction_of_an_answer() {
+        let forgotten = Retraction { answer: Digest::of(b"wrong"), ..retraction(1, 0, 0) };
+        let mut set = RetractionSet::default();
+        set.insert(forgotten);
+        for n in 1..=MAX_PER_SIGNER as u64 + 1 {
+            set.insert(Retraction { answer: Retraction::NO_ANSWER, ..retraction(1, n, n) });
+        }
+        assert_eq!(set.of_question(forgotten.id).count(), 1);
     }
 
     #[test]

@@ -106,6 +106,7 @@ export function readLocally(directory: string, kind: string, path: string): Outc
 }
 
 function glob(directory: string, given: string): string[] {
+  if (given.startsWith("/")) throw new Error("a pattern must be relative to the tool's directory");
   const pattern = given.replace(/^(\.\/)+/, "");
   const matcher = new RegExp(`^${translate(pattern)}$`, "s");
   const prefix = /^[^*?[{\\]*\//.exec(pattern)?.[0] ?? "";

@@ -49,6 +49,11 @@ export class Question {
     this.request = this.#with(this.#identity.text, this.#keys, { policy: this.policy, tape });
   }
 
+  /** The same for all calls that may wait for each other, as a refresh does for a run. */
+  get withoutPolicy(): string {
+    return this.#with(this.#identity.text, this.#keys, { tape: this.#tape });
+  }
+
   /** The arguments as JSON. */
   get arguments(): string {
     return this.#encoded.json;

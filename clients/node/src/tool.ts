@@ -86,7 +86,7 @@ const producers = new Map<string, Producer>();
 
 async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<unknown, unknown> {
   const exchange = new Exchange(definition, args);
-  const { request } = exchange.question;
+  const request = exchange.question.withoutPolicy;
   // A generator advances only when its consumer asks, and that may be this very caller.
   void producers.get(request)?.runAhead();
   let producer: Producer | undefined;

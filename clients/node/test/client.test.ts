@@ -305,6 +305,17 @@ for (const edited of ["a", "c"]) {
   });
 }
 
+test("a refresh does not wait for ever for the stream of its own consumer", async () => {
+  async function* letters(): AsyncGenerator<string> {
+    yield* "ab";
+  }
+  const cached = tool("letters", letters, { ...observed, key: null });
+  const first = cached();
+  deepEqual((await first.next()).value, "a");
+  deepEqual(await collect(cached.options({ policy: "write-only" })()), ["a", "b"]);
+  deepEqual(await collect(first), ["b"]);
+});
+
 test("a run is still shared after the node has ended twice", async () => {
   const kill = await mortalNode();
   let isResumed = false;

@@ -175,11 +175,12 @@ def test_a_call_that_is_still_open_at_the_end_is_not_cached():
 
     async def both():
         await quick()
+        leaves.forget()
         return await leaves.answer()
 
     # On a busy machine, the node may answer before the task has to wait for it.
-    answer = asyncio.run(both())
-    assert answer.value or answer.id is None
+    answers = (asyncio.run(both()) for _ in range(100))
+    assert next(it for it in answers if not it.value).id is None
 
 
 @pytest.mark.filterwarnings("ignore:.*several different tools")

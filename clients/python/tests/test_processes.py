@@ -261,6 +261,7 @@ def test_a_tool_that_gives_up_on_a_queued_task_is_not_cached(node):
             return pool.submit(pid_for, "queued").done()
 
         try:
-            assert impatient.answer().id is None
+            with pytest.warns(Warning, match="thread pool has not ended"):
+                assert impatient.answer().id is None
         finally:
             is_free.set()

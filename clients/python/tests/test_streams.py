@@ -58,6 +58,17 @@ def test_a_consumer_does_not_wait_for_its_own_stream():
     assert list(first) == [Token("f")]
 
 
+def test_a_refresh_does_not_wait_for_the_stream_of_its_own_consumer():
+    @tool(observed=True, key=None)
+    def letters():
+        yield from "ab"
+
+    first = letters()
+    assert next(first) == "a"
+    assert list(letters.options(policy="write-only")()) == ["a", "b"]
+    assert list(first) == ["b"]
+
+
 @pytest.mark.parametrize("finishes", [True, False])
 def test_another_caller_gets_the_items_while_they_are_made(finishes):
     text, has_item = f"g{finishes}", threading.Event()

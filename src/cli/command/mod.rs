@@ -455,7 +455,13 @@ fn run_unobserved(
             ["timeout".into(), time.into()].into_iter().chain(argv.to_vec()).collect();
         return run_unobserved(&argv, None, withheld);
     }
-    let program = find_program(Path::new(&argv[0])).unwrap_or_else(|| PathBuf::from(&argv[0]));
+    let name = Path::new(&argv[0]);
+    let program = match find_program(name) {
+        Some(program) => program,
+        // The system says what is wrong with it.
+        None if argv[0].as_encoded_bytes().contains(&b'/') => PathBuf::from(name),
+        None => return Err(Failure::no_program(name, &std::io::ErrorKind::NotFound.into())),
+    };
     exec(&program, argv, withheld)
 }
 

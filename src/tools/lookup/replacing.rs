@@ -39,8 +39,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let (question, found) = self.find(asked).await?;
             match found {
                 Ok(hit) if may_be_hidden && hit.answer.reply.answer() != reply.answer() => {
-                    self.host.until_recorded(&hit.answer).await?;
-                    self.host.retract(hit.question.id, hit.answer.reply.answer()).await?;
+                    if recorded.is_none() {
+                        self.forget_hit(&hit).await?;
+                    } else {
+                        // Only this one, since the question also has the new answer.
+                        self.host.until_recorded(&hit.answer).await?;
+                        self.host.retract(hit.question.id, hit.answer.reply.answer()).await?;
+                    }
                 }
                 _ => return self.forget_shared(asked, &question).await.map(drop),
             }

@@ -194,8 +194,11 @@ fn a_refresh_that_is_not_recorded_retracts_the_old_answer() {
         node.tool("dated", 1, read).observed().key(&())
     }
     sim::fleet(2).seeds(1).run(async |fleet| {
+        for index in [0, 1] {
+            let call = async |node: Host| dated(&node, 1).call(&()).await.unwrap().value;
+            fleet.spawn(index, call).join().await;
+        }
         let agent = fleet.spawn(0, async |node: Host| {
-            dated(&node, 1).call(&()).await.unwrap();
             assert_eq!(dated(&node, 2).refresh(&()).await.unwrap().id, None);
         });
         agent.join().await;

@@ -93,6 +93,8 @@ def read_locally(directory: str, kind: str, path: str) -> dict[str, Any]:
     full = os.path.abspath(os.path.join(directory, path))
     try:
         if kind == "glob":
+            if path.startswith("/"):
+                raise OSError("a pattern must be relative to the tool's directory")
             return {"value": sorted(_glob(directory, path))}
         if not os.path.join(full, "").startswith(os.path.join(directory, "")):
             raise OSError(f"{path} is outside of {directory}")

@@ -459,7 +459,12 @@ class Exchange:
         if self._claim or self._is_lost:
             self._is_volatile |= bool(self._open_children)
             tasks = self.open_tasks.copy()
-            self._is_volatile |= any(task.cancelled() or not task.done() for task in tasks)
+            if self.is_memoised and any(task.cancelled() or not task.done() for task in tasks):
+                self._is_volatile = True
+                warn_once(
+                    f"the result of `{self.tool.name}` is not cached, because a task that it gave "
+                    "to a thread pool has not ended; wait for the task"
+                )
             if self.tool.has_changed(self.request, self._is_taped()):
                 self._is_volatile = True
                 warn_once(

@@ -200,7 +200,9 @@ class _Producing:
     _all: set[tuple[object, str]] = set()  # noqa: RUF012
 
     def __init__(self, consumer: object, exchange: Exchange) -> None:
-        self._key = (consumer, to_json(exchange.request))
+        # A refresh waits for the stream too.
+        request = {name: value for name, value in exchange.request.items() if name != "policy"}
+        self._key = (consumer, to_json(request))
         self._is_first = self._key not in self._all
         if not self._is_first:
             exchange.request["policy"] = "disabled"
