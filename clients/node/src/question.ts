@@ -51,7 +51,7 @@ export class Question {
 
   /** The same for all calls that may wait for each other, as a refresh does for a run. */
   get withoutPolicy(): string {
-    return this.#with(this.#identity.text, this.#keys, { tape: this.#tape });
+    return this.#with(this.#identity.text, this.#keys, { policy: undefined, tape: this.#tape });
   }
 
   /** The arguments as JSON. */
