@@ -60,8 +60,8 @@ impl Cassette {
         self.inner.retractions.any(id, |_| true)
     }
 
-    /// Whether this node has signed the retraction of the record's answer, and a member has computed
-    /// it again since. All other nodes accept such a record, so this one does too.
+    /// Whether this node has signed the retraction of the record's answer, and a member has
+    /// computed it again since. All other nodes accept such a record, so this one does too.
     pub(super) fn is_reinstated(&self, record: &Record) -> bool {
         let me = self.inner.ledger.node();
         let is_own = |it: &Retraction| it.by == me && it.answer == record.answer();

@@ -81,6 +81,21 @@ pub(crate) fn is_new_mode(mode: u32) -> bool {
     mode == 0o666 & allowed || mode == 0o777 & allowed
 }
 
+/// The default ACL of a directory, which takes the place of the umask there.
+#[cfg(target_os = "linux")]
+pub(super) fn default_acl(dir: &std::path::Path) -> Option<Vec<u8>> {
+    // The system's limit on an attribute.
+    let mut acl = vec![0; 64 * 1024];
+    let len = rustix::fs::getxattr(dir, "system.posix_acl_default", &mut acl[..]).ok()?;
+    acl.truncate(len);
+    Some(acl)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn default_acl(_: &std::path::Path) -> Option<Vec<u8>> {
+    None
+}
+
 /// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
 fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

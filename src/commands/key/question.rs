@@ -17,8 +17,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::identity::Identity;
-use super::input;
+use super::identity::{self, Identity};
 use super::locations::{is_plain, portable_text};
 use super::search_path::{self, SearchPath};
 use super::variables::{self, Variables};
@@ -384,10 +383,7 @@ fn with_invocation(
     argv: &[String],
 ) -> Digest {
     let key = key.with(project.to_bytes()).with(dirs.portable_name(cwd));
-    // A default ACL takes the place of the umask.
-    let attributes = input::attributes(&dirs.workspace).into_iter();
-    let key =
-        attributes.filter(|it| it.starts_with(b"system.posix_acl_default\0")).fold(key, Key::with);
+    let key = identity::default_acl(&dirs.workspace).into_iter().fold(key, Key::with);
     argv.iter().map(|arg| portable_text(arg.as_bytes(), dirs)).fold(key, Key::with).finish()
 }
 

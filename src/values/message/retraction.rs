@@ -30,7 +30,7 @@ pub(crate) struct Retraction {
 
 impl Retraction {
     /// The `answer` of a retraction that names none, and only withdraws the observations up to its
-    /// time. A later one replaces it, so a question that is often refreshed has one for each signer.
+    /// time. A later one replaces it, so a question that is often refreshed has one per signer.
     pub(crate) const NO_ANSWER: Digest = Digest::from_bytes([0; 32]);
 
     pub(crate) fn sign(
