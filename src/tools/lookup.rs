@@ -166,8 +166,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let (reply, question) =
                 self.run_alone(&asked, question, recorded.ok(), records).await?;
             if is_refresh {
-                // The caller gets the reply in any case, since it may have cost money.
-                drop(Box::pin(self.forget_replaced(&asked, &reply, question.as_ref())).await);
+                Box::pin(self.finish_refresh(&asked, &reply, question.as_ref())).await;
             }
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
         }

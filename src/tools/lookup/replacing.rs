@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::{Asked, Hit};
+use crate::client::warn_user;
 use crate::error::EvalError;
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::reply::Reply;
@@ -22,9 +23,22 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(!self.host.forget(Forget::Answer(hit.question.id)).await?.is_empty())
     }
 
+    /// A failure is only a warning, since the caller must get a reply that may have cost money.
+    pub(super) async fn finish_refresh(
+        &self,
+        asked: &Asked,
+        reply: &Reply,
+        recorded: Option<&Question>,
+    ) {
+        if let Err(error) = self.forget_replaced(asked, reply, recorded).await {
+            let tool = asked.first.request.kind();
+            warn_user(&format!("an older answer of `{tool}` may outlive its refresh: {error}"));
+        }
+    }
+
     /// Retracts what a lookup would still find in place of the `reply` of a refresh. `recorded` is
     /// the reply's question, if it has been recorded.
-    pub(super) async fn forget_replaced(
+    async fn forget_replaced(
         &self,
         asked: &Asked,
         reply: &Reply,
