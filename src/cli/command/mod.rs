@@ -40,6 +40,7 @@ use crate::record::Record;
 use crate::request::{Accept, Name};
 use crate::tools::{Host, Policy};
 
+const NOT_ON_PATH: &str = "it is not on the PATH; name its file, as in `./program`";
 /// Older answers are not used by default. A command may depend on the date or on file times, which
 /// are not observed.
 const DEFAULT_MAX_AGE: Duration = Duration::from_hours(7 * 24);
@@ -418,11 +419,7 @@ fn parse_question(argv: &[OsString]) -> Result<Option<Question>, Failure> {
             return Failure::new(exit::NOT_RUNNABLE, message, "is it a file with `chmod +x`?");
         }
         let message = format!("there is no program {}", program.display());
-        Failure::new(
-            exit::NO_PROGRAM,
-            message,
-            "it is not on the PATH; name its file, as in `./program`",
-        )
+        Failure::new(exit::NO_PROGRAM, message, NOT_ON_PATH)
     };
     Question::new(text, current_dir()?).map_err(settings_failure)?.ok_or_else(missing).map(Some)
 }
@@ -460,7 +457,10 @@ fn run_unobserved(
         Some(program) => program,
         // The system says what is wrong with it.
         None if argv[0].as_encoded_bytes().contains(&b'/') => PathBuf::from(name),
-        None => return Err(Failure::no_program(name, &std::io::ErrorKind::NotFound.into())),
+        None => {
+            let message = format!("there is no program {}", name.display());
+            return Err(Failure::new(exit::NO_PROGRAM, message, NOT_ON_PATH));
+        }
     };
     exec(&program, argv, withheld)
 }
