@@ -12,7 +12,7 @@ use crate::ledger::ReadError;
 use crate::limits::BATCH_FACTS;
 use crate::message::{LISTING_POSITIONS, ListedAnswer, Listing, LogItem};
 use crate::record::Record;
-use crate::request::Class;
+use crate::request::{Class, Label};
 
 /// The kinds under which release c804c23 records commands. It does not mark those of `--local`.
 const FORMER_COMMAND_KINDS: [&str; 3] = ["command", "command-failed", "command-flaky"];
@@ -48,10 +48,17 @@ impl Cassette {
 
     /// Whether this node has no usable record of a listed answer, or only an older observation.
     /// What was evicted here does not count, or it would be fetched again at every start.
-    pub(crate) fn lacks(&self, listed: &ListedAnswer) -> Result<bool, CassetteError> {
+    /// `label` is that of the member that has listed it.
+    pub(crate) fn lacks(
+        &self,
+        listed: &ListedAnswer,
+        label: Option<Label>,
+    ) -> Result<bool, CassetteError> {
         for seq in self.inner.index.valid_entries(&listed.id)? {
             let is_as_good = |record: &Record| {
-                self.is_trusted(record) && Some(record.observed_at) >= listed.observed_at
+                self.is_trusted(record)
+                    && Some(record.observed_at) >= listed.observed_at
+                    && (label.is_none() || record.label() == label)
             };
             let Some(record) = record_at(&self.inner.ledger, seq)?.filter(is_as_good) else {
                 continue;

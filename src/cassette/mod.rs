@@ -26,6 +26,7 @@ mod garbage;
 mod health;
 mod id_map;
 mod index;
+mod labels;
 pub mod limits;
 mod listing;
 mod lookup;
@@ -39,6 +40,7 @@ mod reader;
 mod recently_used;
 mod recorder;
 #[cfg(feature = "cli")]
+pub(crate) mod refutations;
 mod repair;
 mod reply_cache;
 mod retraction_set;

@@ -46,6 +46,8 @@ pub(super) struct Inner {
     pub(super) health: Health,
     /// Whose answers are trusted. `None` if all are.
     trust: RwLock<Option<Trust>>,
+    /// When the node got its label, or 0 if it had that at its start.
+    pub(super) labelled_at: AtomicU64,
     pub(super) retractions: RetractionStore,
     /// Whose answers the node uses unless a caller says otherwise. Unset if those of all members.
     pub(super) accept: OnceLock<Accept>,
@@ -83,6 +85,7 @@ impl Cassette {
             recovery,
             health,
             trust,
+            labelled_at: AtomicU64::new(0),
             retractions,
             accept,
         };
@@ -109,7 +112,10 @@ impl Cassette {
     /// Whether the answer in this record is trusted, and no signed retraction covers it.
     pub(super) fn is_trusted(&self, record: &Record) -> bool {
         let trust = self.inner.trust.read().unwrap_or_else(PoisonError::into_inner);
-        trust.as_ref().is_none_or(|trust| trust.is_trusted(record)) && !self.is_withdrawn(record)
+        let is_trusted = trust.as_ref().is_none_or(|trust| trust.is_trusted(record));
+        // `is_withdrawn` takes this lock too.
+        drop(trust);
+        is_trusted && !self.is_withdrawn(record)
     }
 
     /// Whether this answer to the question `id` was retracted and not recorded again since. Also

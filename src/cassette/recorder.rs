@@ -12,6 +12,7 @@
 //! The clock, locks, channels and threads are imported from the parent module because
 //! `cassette/tests/interleavings.rs` compiles this file a second time with simulated ones.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -240,7 +241,12 @@ impl RecorderHandle {
         producer: NodeId,
         done: impl FnOnce(Result<Recorded, LedgerError>) + Send + 'static,
     ) {
-        let prepared = PreparedRecord::from_reply(metadata, reply, producer);
+        let host = self.cassette().labelled_host(&reply.facts, metadata.observed_at);
+        let mut reply = Cow::Borrowed(reply);
+        if reply.facts.host != host {
+            reply.to_mut().facts.host = host;
+        }
+        let prepared = PreparedRecord::from_reply(metadata, &reply, producer);
         self.send_prepared(prepared, Action::Record, Box::new(done));
     }
 

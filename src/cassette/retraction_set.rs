@@ -36,7 +36,15 @@ impl RetractionSet {
     }
 
     pub(super) fn of_question(&self, id: ContentId) -> impl Iterator<Item = &Retraction> {
-        let numbers = self.by_question.range((id, 0)..=(id, u64::MAX));
+        self.between([id, id])
+    }
+
+    /// Those whose ids lie within these bounds.
+    pub(super) fn between(
+        &self,
+        [first, last]: [ContentId; 2],
+    ) -> impl Iterator<Item = &Retraction> {
+        let numbers = self.by_question.range((first, 0)..=(last, u64::MAX));
         numbers.map(|(_, number)| &self.by_number[number])
     }
 

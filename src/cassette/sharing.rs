@@ -61,7 +61,18 @@ impl Cassette {
         max_bytes: u64,
         signer: &dyn Signer,
     ) -> Result<Option<ProvenReply>, CassetteError> {
-        let Lookup::Hit(held) = self.lookup_with(id, max_bytes, |_record| true)? else {
+        self.evidence_where(id, max_bytes, signer, |_record| true)
+    }
+
+    /// As [`Self::evidence`], but skips the answers for which `is_wanted` returns `false`.
+    pub(super) fn evidence_where(
+        &self,
+        id: ContentId,
+        max_bytes: u64,
+        signer: &dyn Signer,
+        is_wanted: impl Fn(&Record) -> bool,
+    ) -> Result<Option<ProvenReply>, CassetteError> {
+        let Lookup::Hit(held) = self.lookup_with(id, max_bytes, is_wanted)? else {
             return Ok(None);
         };
         match self.inner.ledger.evidence(held.seq(), signer) {
@@ -96,14 +107,17 @@ impl Cassette {
     }
 
     /// Whether storing `new` would add nothing, because the ledger has a trusted record of the same
-    /// answer. For an observation, that record must also be at least as recent.
+    /// answer and label. For an observation, that record must also be at least as recent.
     pub(super) fn has_equivalent_record(&self, new: &Record) -> Result<bool, ReadError> {
         let is_recent_enough =
             |old: &Record| new.class != Class::Observed || old.observed_at >= new.observed_at;
         for seq in self.inner.index.valid_entries(&new.request)? {
             let old = record_at(&self.inner.ledger, seq)?;
             if old.is_some_and(|old| {
-                old.answer() == new.answer() && self.is_trusted(&old) && is_recent_enough(&old)
+                old.answer() == new.answer()
+                    && self.is_trusted(&old)
+                    && is_recent_enough(&old)
+                    && (new.label().is_none() || old.label() == new.label())
             }) {
                 return Ok(true);
             }

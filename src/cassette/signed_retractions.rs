@@ -17,24 +17,36 @@ use crate::identity::{Signer, Verifier};
 use crate::ledger::ReadError;
 use crate::limits::MAX_RETRACTED;
 use crate::membership::Members;
-use crate::message::{CheckedRetractions, Retraction, RetractionMessage, StoredRetractions};
+use crate::message::{
+    CheckedRetractions, Refutation, Retraction, RetractionMessage, StoredRetractions,
+};
 use crate::record::Record;
-use crate::request::{Accept, Class};
+use crate::request::{Accept, Class, Label};
 
 impl Cassette {
     /// Whether a signed retraction covers this record.
     pub(crate) fn is_withdrawn(&self, record: &Record) -> bool {
         self.inner.retractions.any(record.request, |it| {
             let is_named = it.concerns(record.producer) && it.answer == record.answer();
-            record.observed_at <= it.until && (is_named || self.outdates(it, &record.class))
+            record.observed_at <= it.until
+                && (is_named || self.outdates(it, &record.class, record.label()))
         })
     }
 
     /// Whether a retraction also covers the earlier answers of others. An observation has replaced
     /// them, and they must not come back. A node that would not have used it keeps them.
-    fn outdates(&self, retraction: &Retraction, class: &Class) -> bool {
-        let is_accepted = self.inner.accept.get().is_none_or(|it| it.allows(retraction.by));
-        *class == Class::Observed && (is_accepted || retraction.by == self.inner.ledger.node())
+    fn outdates(&self, retraction: &Retraction, class: &Class, label: Option<Label>) -> bool {
+        if *class != Class::Observed {
+            return false;
+        }
+        let members = self.trust().map(|trust| trust.members);
+        let signers_label = members.as_ref().and_then(|it| it.label(retraction.by));
+        // Nodes with the record's label would not have used it, and may ask this node.
+        if label.is_some() && signers_label != label {
+            return false;
+        }
+        let accepts = |it: &Accept| it.allows(retraction.by) || it.lists_label(signers_label);
+        retraction.by == self.inner.ledger.node() || self.inner.accept.get().is_none_or(accepts)
     }
 
     /// Sets the node's own `accept`, once.
@@ -45,7 +57,9 @@ impl Cassette {
     /// The earliest time of a new record of this node that no retraction covers.
     pub(super) fn first_valid_time(&self, id: ContentId, class: &Class) -> u64 {
         let (me, set) = (self.inner.ledger.node(), self.inner.retractions.read());
-        let relevant = set.of_question(id).filter(|it| it.concerns(me) || self.outdates(it, class));
+        let covers =
+            |it: &&Retraction| it.concerns(me) || self.outdates(it, class, self.own_label());
+        let relevant = set.of_question(id).filter(covers);
         relevant.map(|it| it.until.saturating_add(1)).max().unwrap_or(0)
     }
 
@@ -156,7 +170,10 @@ impl Cassette {
         retractions.retain(|retraction| set.lacks(retraction));
         drop(set);
         let new = retractions.len();
-        retractions.retain(|retraction| retraction.is_authorized(members, sender));
+        retractions.retain(|it| {
+            it.is_authorized(members, sender)
+                && Refutation::of(it).is_none_or(|it| !it.has_false_label(members))
+        });
         if !retractions.iter().all(|retraction| retraction.verify(verifier)) {
             return CheckedRetractions::Forged;
         }
@@ -181,7 +198,8 @@ impl Cassette {
         let mut stored = StoredRetractions { summary, ..StoredRetractions::default() };
         for retraction in new {
             stored.questions.push(retraction.id);
-            let names_answer = retraction.answer != Retraction::NO_ANSWER;
+            let names_answer =
+                retraction.answer != Retraction::NO_ANSWER && Refutation::of(&retraction).is_none();
             if names_answer && retraction.concerns(self.inner.ledger.node()) {
                 stored.own.push((retraction.id, retraction.answer));
             }

@@ -188,7 +188,7 @@ impl CassetteWriter {
                 Err(LedgerError::Retracted { request, answer })
             }
             AnswerState::Recorded(seq)
-                if duplicates_pending
+                if (duplicates_pending && prepared.record().label().is_none())
                     || self.cassette.has_equivalent_record(prepared.record())? =>
             {
                 Ok(Ticket { seq, durability, appended: false })

@@ -24,6 +24,7 @@ use crate::node::config::Config;
 use crate::node::control::{ClientError, calls};
 use crate::node::status::{PeerState, PeerStatus, Status};
 use crate::node::{Invitation, Network, Node, StartError};
+use crate::request::Label;
 
 /// How long to wait for a starting node, and for its connections to the fleet after it joined.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,6 +44,10 @@ pub(super) struct InviteArgs {
     /// forgets it, and stops using its answers.
     #[arg(long, value_name = "TIME", conflicts_with = "reader", value_parser = parse_stay)]
     member_for: Option<Duration>,
+    /// Give the members a label, such as `ci`. They then use only answers with that label, and
+    /// others can accept them as `label:ci`. Only an administrator can do this.
+    #[arg(long, value_name = "NAME", conflicts_with = "reader")]
+    label: Option<Label>,
     /// How many machines can use the invitation.
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -96,6 +101,13 @@ pub(super) fn invite(args: &InviteArgs) -> Result<u8, Failure> {
     let (uses, lifetime) = (args.uses, args.expires);
     let invitation = runtime()?.block_on(async {
         let node = connect(&args.node).await?;
+        if let Some(label) = args.label {
+            let call = calls::invite_labelled(label, uses, lifetime, args.member_for);
+            return node.call(call).await?.ok_or_else(|| {
+                let hint = "run it on one; `evalmesh peers --all` shows them";
+                Failure::new(exit::NOT_ALLOWED, "only an administrator can give a label", hint)
+            });
+        }
         match args.member_for {
             Some(time) => {
                 manage::call(&node, calls::invite_short_lived(uses, lifetime, time)).await
@@ -118,7 +130,7 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
     let directory = args.node.data.resolve()?;
     // A malformed line is refused before a node starts.
     let invitation = line::read(args.file.as_deref())?.to_string();
-    let (status, keeps_running) =
+    let Joined { status, label, keeps_running } =
         runtime()?.block_on(join_fleet(invitation, &directory, &args.node))?;
     let mut peer_list = String::new();
     for peer in live_peers(&status) {
@@ -135,18 +147,25 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
         count => format!("{count} peers"),
     };
     let next = if keeps_running { "" } else { "; start this node with `evalmesh up`" };
-    note!("joined as a {role}, and sees {peers}{next}");
+    let label = label.map(|label| format!(" with the label {label}")).unwrap_or_default();
+    note!("joined as a {role}{label}, and sees {peers}{next}");
     Ok(exit::OK)
 }
 
+/// A node after it has joined.
+struct Joined {
+    status: Status,
+    label: Option<Label>,
+    keeps_running: bool,
+}
+
 /// Makes the node with this data directory join the fleet. If no node runs, one is started: as a
-/// daemon if `args` allow it, or else temporarily in this process. Returns the node's status,
-/// and whether it keeps running.
+/// daemon if `args` allow it, or else temporarily in this process.
 async fn join_fleet(
     invitation: String,
     directory: &Path,
     args: &NodeArgs,
-) -> Result<(Status, bool), Failure> {
+) -> Result<Joined, Failure> {
     let (host, temporary_node) = match running_node(directory).await {
         Err(_) if args.may_start_daemon() => (args.connect().await?, None),
         Err(ClientError::NotRunning(_)) => {
@@ -183,10 +202,11 @@ async fn join_fleet(
     }
     // This saves the names of the peers for the next command.
     Names::ask(&host).await?;
+    let label = host.call_if_known(calls::labels()).await?.and_then(|labels| labels.of_node);
     if let Some(node) = temporary_node {
         node.shutdown();
     }
-    Ok((status, keeps_running))
+    Ok(Joined { status, label, keeps_running })
 }
 
 /// Joins for `evalmesh up`. A node that is in a fleet goes on without it, since the invitation may

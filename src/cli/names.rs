@@ -12,7 +12,7 @@ use crate::node::control::{ClientError, calls};
 use crate::node::fleet::machines;
 use crate::node::fleet::machines::Machine;
 use crate::node::unix_micros;
-use crate::request::Accept;
+use crate::request::{Accept, Label};
 
 /// The machines that a node knows.
 #[derive(Debug, Default)]
@@ -125,7 +125,13 @@ impl Whose {
         if let Ok(accept) = text.parse() {
             return Ok(Some(accept));
         }
-        let nodes = text.split(',').map(|name| resolve(name.trim(), data));
-        Ok(Some(Accept::Only(nodes.collect::<Result<BTreeSet<_>, _>>()?)))
+        let id = |word: &str| match word.strip_prefix(Label::PREFIX) {
+            Some(label) => label.parse().map(Label::id).map_err(|why| {
+                Failure::new(exit::USAGE, format!("`{word}`: {why}"), "write it as in `label:ci`")
+            }),
+            None => resolve(word, data),
+        };
+        let others = text.split(',').map(str::trim).filter(|word| *word != "own");
+        Ok(Some(Accept::Only(others.map(id).collect::<Result<BTreeSet<_>, _>>()?)))
     }
 }

@@ -392,8 +392,13 @@ impl Host {
         self.record_of(id).await
     }
 
-    /// The record that answers exactly this question, if there is one.
+    /// The record that answers exactly this question, if there is one. Of several, this is the one
+    /// that a lookup would use.
     pub(crate) async fn record_of(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
+        match self.call(calls::accepted_record(id, self.accepted())).await {
+            Err(ClientError::OtherVersion { .. }) => {}
+            record => return Ok(record?),
+        }
         match self.explain(id).await {
             Err(EvalError::NotHeld { .. }) => Ok(None),
             record => record.map(Some),
@@ -445,6 +450,11 @@ impl Host {
     /// Returns a guard that delays the node's shutdown, up to a timeout, while a tool finishes.
     pub(crate) fn delay_shutdown(&self) -> CostlyCallGuard {
         self.inner.costly_calls.begin()
+    }
+
+    #[cfg(all(test, unix, feature = "cli", feature = "sim"))]
+    pub(crate) fn node_in_process(&self) -> Option<Node> {
+        self.connection().local().cloned()
     }
 
     fn connection(&self) -> Connection {

@@ -28,9 +28,10 @@ mod timer;
 mod watcher;
 mod workspace;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -53,7 +54,7 @@ use self::progress::Progress;
 pub(crate) use self::reasons::doubt::Doubt;
 pub(crate) use self::reasons::unrecordable::Unrecordable;
 pub(crate) use self::reasons::unreplayable::Unreplayable;
-use self::record::answer::{Manifest, ReplayError};
+use self::record::answer::{Answer, Manifest, ReplayError};
 use self::workspace::history::{History, LastRun, Warmth};
 use crate::client::{Host, Policy};
 use crate::error::EvalError;
@@ -71,6 +72,9 @@ const RECORD_TIMEOUT: Duration = Duration::from_mins(1);
 const EXPLAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// The exit status after `--timeout` expires, the same as that of `timeout(1)`.
 const TIMEOUT_STATUS: u8 = 124;
+/// The signals with which a program ends by its own fault. Others come from outside.
+const CRASH_SIGNALS: [i32; 6] =
+    [libc::SIGABRT, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGSEGV, libc::SIGTRAP];
 /// Limit on the turns that one invocation asks for.
 const MAX_TURNS: usize = 8;
 /// A turn can end before the news of its answer has arrived. The lookup is then repeated this
@@ -110,6 +114,8 @@ pub(crate) struct Outcome {
     pub(crate) doubt: Option<Doubt>,
     /// Why it ran although it had an answer.
     pub(crate) declined: Option<Unreplayable>,
+    /// The files that it has written with other contents than the run that it was compared with.
+    pub(crate) differing_files: BTreeSet<PathBuf>,
     /// The first error in passing its output on.
     pub(crate) output_error: Option<io::ErrorKind>,
     pub(crate) parts: Tally,
@@ -123,6 +129,14 @@ pub(crate) enum Provenance {
     Ran(Result<(), Unrecordable>),
     /// The answer with this id was replayed. The command would have taken `bare` here.
     Replayed { id: ContentId, bare: Duration },
+}
+
+/// What [`forget`] has found.
+pub(crate) enum Forgotten {
+    /// The ids of the answers that it has retracted.
+    Answers(Vec<ContentId>),
+    /// The command was flaky. Only an administrator can clear the refutations of others.
+    Refutation { is_cleared: bool },
 }
 
 /// What a lookup gives.
@@ -203,6 +217,8 @@ async fn steps(
     // 3. Observe and classify.
     debug!(lists = cache.states.len(), "no answer is usable; running");
     progress.set_waits_for(None);
+    // A cached test within it might hide what was refuted.
+    let parts = parts.map(|it| PartCache { is_fresh: it.is_fresh || cache.was_refuted(), ..it });
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
     let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
     let Execution { status, timed_out, took, output_error, answer, parts, tool_variables } =
@@ -214,15 +230,8 @@ async fn steps(
     }
 
     // 4. Commit, or abandon.
-    let commit = async {
-        let mut answer = answer?;
-        history.add_clues(question, &answer.inputs);
-        let always_runs = answer.always_runs.take();
-        let committed = timeout(RECORD_TIMEOUT, Box::pin(cache.commit(answer))).await;
-        let committed = committed.unwrap_or_else(|_| Err(Unrecordable::silent_node()));
-        always_runs.map_or(committed, |option| Err(Unrecordable::AlwaysRuns(option)))
-    };
-    let kept = commit.await;
+    let kept = timeout(RECORD_TIMEOUT, Box::pin(commit(cache, &history, answer, status))).await;
+    let kept = kept.unwrap_or_else(|_| Err(Unrecordable::silent_node()));
     if let Some((_, claim)) = turn {
         let _ = timeout(RECORD_TIMEOUT, end_turn(claim, &kept)).await;
     }
@@ -245,11 +254,36 @@ async fn steps(
         provenance,
         doubt,
         declined: cache.declined.take(),
+        differing_files: std::mem::take(&mut cache.differing_files),
         output_error,
         parts,
         tool_variables,
     };
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
+}
+
+/// Records the answer of a run, or holds its status against earlier answers.
+async fn commit(
+    cache: &mut Cache<'_>,
+    history: &History,
+    answer: Result<Answer, Unrecordable>,
+    status: ExitStatus,
+) -> Result<ListId, Unrecordable> {
+    let mut answer = match answer {
+        Ok(answer) => answer,
+        Err(reason) => {
+            let has_crashed = status.signal().is_some_and(|it| CRASH_SIGNALS.contains(&it));
+            let counts = has_crashed || reason.leaves_status_valid();
+            if counts && cache.note_unrecorded(shell_status(status).into()).await? {
+                return Err(Unrecordable::Flaky);
+            }
+            return Err(reason);
+        }
+    };
+    history.add_clues(cache.question, &answer.inputs);
+    let always_runs = answer.always_runs.take();
+    let committed = cache.commit(answer).await;
+    always_runs.map_or(committed, |option| Err(Unrecordable::AlwaysRuns(option)))
 }
 
 /// Compares the inputs of a run with those of the answer before it, if this node has its record.
@@ -300,6 +334,7 @@ pub(crate) async fn observe_build(
         took,
         provenance,
         doubt: None,
+        differing_files: BTreeSet::new(),
         declined: None,
         output_error,
         parts,
@@ -308,18 +343,25 @@ pub(crate) async fn observe_build(
 }
 
 /// Retracts the answers recorded for a command with the current state of its inputs, and those of
-/// their parts, so that they are no longer replayed. Returns the ids of the former.
+/// their parts, so that they are no longer replayed. If it was flaky, it may be cached again.
 pub(crate) async fn forget(
     host: &Host,
     data_dir: &Path,
     question: &Question,
-) -> Result<Vec<crate::id::ContentId>, EvalError> {
+) -> Result<Forgotten, EvalError> {
     History::open(data_dir, &question.dirs.workspace).forget_runs(question.key());
     let mut cache = Cache::new(host, question);
     cache.begin(None).await?;
     cache.find_all_states().await?;
+    // A refuted answer is out of use already, except for those who do not accept the refutation.
+    if cache.is_flaky() {
+        cache.clear().await?;
+        return Ok(Forgotten::Refutation { is_cleared: !cache.is_flaky() });
+    }
     cache.retract_parts().await?;
-    cache.retract(cache.states.iter().copied()).await
+    let answers = cache.retract(cache.states.iter().copied()).await?;
+    cache.clear().await?;
+    Ok(Forgotten::Answers(answers))
 }
 
 /// Replays an answer, after waiting for another run of the same check if that may help.
@@ -331,6 +373,7 @@ async fn look_up<'a>(
 ) -> Result<Found<'a>, RunError> {
     let (question, started) = (cache.question, now());
     if policy == Policy::WriteOnly {
+        cache.is_verifying = true;
         cache.begin(None).await?;
         cache.find_all_states().await?;
     } else if let Some(outcome) = replay(cache, None, history, started).await? {
@@ -426,6 +469,7 @@ async fn replay(
             took: started.elapsed(),
             provenance: Provenance::Replayed { id, bare },
             doubt: manifest.doubt.clone(),
+            differing_files: BTreeSet::new(),
             declined: None,
             output_error: None,
             parts: Tally::default(),

@@ -18,12 +18,12 @@ use std::sync::Arc;
 use super::effects::perform_one;
 use super::{CallerQuestion, Config, Effects, Fabric, Input, Output, Step, Time};
 use crate::id::{ContentId, Digest, NodeId};
-use crate::membership::Members;
+use crate::membership::{ForgedGrant, LabelGrant, Members};
 use crate::message::{
     AskId, CheckedRetractions, EXTENDED_PROTOCOL, Extension, Frame, ListedAnswer, Listing,
     MAX_BUILD, NEWEST_PROTOCOL, PROTOCOL, Retraction, StoredRetractions,
 };
-use crate::request::Terms;
+use crate::request::{Accept, Label, Terms};
 use crate::stream::protocol::{Caller, StreamMessage};
 
 /// A peer, and when its connection opened.
@@ -44,6 +44,8 @@ pub(crate) enum ExtendedInput {
     OwnRetractions(StoredRetractions),
     /// The result of [`PrivateOutput::CheckRetractions`].
     RetractionsChecked(PeerConnection, CheckedRetractions),
+    /// The result of [`PrivateOutput::CheckLabels`], or labels that this node has signed.
+    LabelsChecked(NodeId, Result<Vec<LabelGrant>, ForgedGrant>),
     /// The result of [`PrivateOutput::ListAnswers`]; `None` on failure.
     AnswersListed(NodeId, AskId, Option<Listing>),
     /// The result of [`PrivateOutput::CheckKept`]: whether the answer is lacking; `None` on
@@ -83,10 +85,14 @@ pub(super) enum PrivateOutput {
     SendRetractions(NodeId, u64),
     /// Verify and store a peer's signed retractions.
     CheckRetractions(PeerConnection, Vec<Retraction>, Arc<Members>),
+    /// Verify the labels that a peer has sent.
+    CheckLabels(NodeId, Vec<LabelGrant>, Arc<Members>),
+    /// As [`Output::LookUp`], for a peer that has said whose answers it accepts.
+    LookUpAccepted(NodeId, AskId, ContentId, Accept),
     /// List the answers at these positions of this node's log, for a keeper.
     ListAnswers(NodeId, AskId, Range<u64>),
-    /// Find out whether this node lacks an answer that a member has listed.
-    CheckKept(AskId, ListedAnswer),
+    /// Find out whether this node lacks an answer that a member with this label has listed.
+    CheckKept(AskId, ListedAnswer, Option<Label>),
 }
 
 /// Carries out the private outputs too. There is one method for each.
@@ -106,10 +112,14 @@ pub(crate) trait ExtendedEffects: Effects {
         page: Vec<Retraction>,
         members: Arc<Members>,
     );
+    /// See [`PrivateOutput::CheckLabels`].
+    fn check_labels(&mut self, from: NodeId, grants: Vec<LabelGrant>, members: Arc<Members>);
+    /// See [`PrivateOutput::LookUpAccepted`].
+    fn look_up_accepted(&mut self, peer: NodeId, ask: AskId, id: ContentId, accept: Accept);
     /// See [`PrivateOutput::ListAnswers`].
     fn list_answers(&mut self, keeper: NodeId, ask: AskId, positions: Range<u64>);
     /// See [`PrivateOutput::CheckKept`].
-    fn check_kept(&mut self, ask: AskId, answer: ListedAnswer);
+    fn check_kept(&mut self, ask: AskId, answer: ListedAnswer, label: Option<Label>);
 }
 
 /// A list of public and private outputs.
@@ -137,10 +147,18 @@ impl Outputs {
                 PrivateOutput::CheckRetractions(from, page, members) => {
                     effects.check_retractions(from, page, members);
                 }
+                PrivateOutput::CheckLabels(from, grants, members) => {
+                    effects.check_labels(from, grants, members);
+                }
+                PrivateOutput::LookUpAccepted(peer, ask, id, accept) => {
+                    effects.look_up_accepted(peer, ask, id, accept);
+                }
                 PrivateOutput::ListAnswers(keeper, ask, positions) => {
                     effects.list_answers(keeper, ask, positions);
                 }
-                PrivateOutput::CheckKept(ask, answer) => effects.check_kept(ask, answer),
+                PrivateOutput::CheckKept(ask, answer, label) => {
+                    effects.check_kept(ask, answer, label);
+                }
             }
         }
         public.for_each(|it| perform_one(it, effects));
@@ -194,6 +212,9 @@ impl Fabric {
             ExtendedInput::RetractionsChecked(from, checked) => {
                 self.on_retractions_checked(step, from, &checked);
             }
+            ExtendedInput::LabelsChecked(from, checked) => {
+                self.on_labels_checked(step, from, checked);
+            }
             ExtendedInput::AnswersListed(keeper, ask, listing) => {
                 self.on_answers_listed(step, keeper, ask, listing);
             }
@@ -227,6 +248,7 @@ impl Fabric {
         if let Some(name) = &self.name {
             self.send_extension(step, to, Extension::Name(name.clone()));
         }
+        self.introduce_label(step, to);
     }
 
     /// Dispatches an extension from an admitted peer, which may be a reader.
@@ -254,6 +276,7 @@ impl Fabric {
                 self.on_listing_message(step, from, message);
             }
             Extension::Listing(_) => self.counters.ignored_messages += 1,
+            Extension::Labels(message) => self.on_label_message(step, from, message),
             Extension::Sharing(message) => self.on_sharing(step, from, message),
         }
     }

@@ -54,6 +54,7 @@ impl Fabric {
             if admitted {
                 if self.is_heartbeat_due(step.now, node) {
                     heartbeats_due.push_back(node);
+                    self.offer_labels(step, node);
                 }
                 // Pull the peer's own log from the peer itself.
                 self.pull_if_behind(step, node, node);

@@ -337,7 +337,8 @@ impl Fabric {
         while let Some(wanted) = keeper.take_next(|it| self.liveness(now, it) == Liveness::Alive) {
             let ask = AskId(self.fresh_id());
             keeper.checking.insert(ask, wanted);
-            step.push_private(PrivateOutput::CheckKept(ask, wanted.answer));
+            let label = self.fleet.members.label(wanted.source);
+            step.push_private(PrivateOutput::CheckKept(ask, wanted.answer, label));
         }
         self.keeper = Some(keeper);
     }

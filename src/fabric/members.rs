@@ -36,11 +36,13 @@ pub(super) struct Fleet {
     /// When a differing digest last triggered a request, to any member. Limits these to one a
     /// second.
     last_requested_at: Time,
+    /// The same for labels.
+    pub(super) labels_requested_at: Option<Time>,
 }
 
 impl Fleet {
     pub(super) fn new(members: Arc<Members>) -> Self {
-        Self { members, last_requested_at: Time::default() }
+        Self { members, last_requested_at: Time::default(), labels_requested_at: None }
     }
 }
 
@@ -231,6 +233,7 @@ impl Fabric {
                 self.merge_grants(step, vec![grant]);
                 // A reader's grant is not replicated, so add it explicitly.
                 let extra = (grant.role == Some(Role::Reader)).then_some(grant);
+                self.send_labels(step, peer);
                 self.send_grants(step, peer, extra);
             }
             Err(why) => self.refuse(step, peer, why),

@@ -46,6 +46,7 @@ mod holders;
 mod ids;
 mod input;
 mod keeper;
+mod labels;
 mod log_sync;
 mod members;
 mod overlay;

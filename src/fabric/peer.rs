@@ -54,6 +54,7 @@ pub(super) struct Peer {
     /// handshake.
     pub(super) hello_acked: bool,
     pub(super) grant_exchange: GrantExchange,
+    pub(super) label_exchange: LabelExchange,
     pub(super) retractions: RetractionExchange,
     /// When the connection opened.
     pub(super) connected_at: Time,
@@ -110,6 +111,7 @@ impl Peer {
             name: None,
             hello_acked: false,
             grant_exchange: GrantExchange::default(),
+            label_exchange: LabelExchange::default(),
             retractions: RetractionExchange::default(),
             last_received_at: now,
             pace: 1,
@@ -197,6 +199,16 @@ impl Link {
     pub(super) fn is_neighbour(self) -> bool {
         self.chosen_by_us || self.chosen_by_peer
     }
+}
+
+/// The state of synchronizing labels with a peer.
+#[derive(Debug, Default)]
+pub(super) struct LabelExchange {
+    /// Whether the peer's last digest differed from this node's.
+    pub(super) differs: bool,
+    /// Whether labels from the peer are being verified.
+    pub(super) is_checking: bool,
+    pub(super) last_responded_at: Option<Time>,
 }
 
 /// The state of synchronizing grants, the signed role assignments, with a peer (see `members`).

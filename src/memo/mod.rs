@@ -14,12 +14,14 @@ pub(crate) mod entry;
 pub(crate) mod fingerprint;
 #[cfg(all(unix, feature = "cli"))]
 pub(crate) mod lists;
+#[cfg(feature = "cli")]
+pub(crate) mod refuted;
 #[cfg(unix)]
 pub(crate) mod state;
 
 pub(crate) use self::claim::{Claim, Lookup};
 
-/// The kind of the records that mark a command as flaky, or a key of the build cache as having got
-/// two values.
+/// The kind of the records of conflicts that the fleet is not told of: a key of the build cache
+/// that got two values, or a flaky command in a scope.
 #[cfg(any(all(unix, feature = "cli"), feature = "build-cache"))]
 pub(crate) const FLAKY: &str = "command-flaky";

@@ -100,7 +100,7 @@ pub struct NodeBuilder {
     pub(super) name: Option<String>,
     pub(super) disk_budget: Option<u64>,
     /// Whether the node is a keeper, which copies the answers of all members.
-    pub(super) keeps: bool,
+    pub(crate) keeps: bool,
     pub(super) memory_budget: Option<usize>,
     pub(super) fallback_delay: Option<Duration>,
     pub(super) granted_capabilities: Vec<Name>,

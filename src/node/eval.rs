@@ -25,6 +25,7 @@ use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::{Answer, AnswerFuture, Eval, Origin};
 use crate::fabric::{CallerId, CallerQuestion, Delivery};
 use crate::id::ContentId;
+use crate::message::Topic;
 use crate::record::{Record, Resolved};
 use crate::reply::{BlobRef, Payload};
 use crate::request::{Accept, AnswerFrom, Class, Engine, Request, Terms};
@@ -92,6 +93,9 @@ impl Node {
         /// caller, and no graph of waits knows of it.
         const TIMEOUT: Duration = Duration::from_mins(1);
         let accept = accept.unwrap_or_else(|| self.inner.accept.clone());
+        if !self.refutations(&[Topic::of(id)], &accept).is_empty() {
+            return Err(EvalError::NotHeld { id, why: NotHeld::Retracted });
+        }
         self.look_up_or_fetch(id, accept, terms, Some(TIMEOUT)).await
     }
 

@@ -142,7 +142,7 @@ impl Node {
         saved.map_err(ledger_error)
     }
 
-    async fn spread(&self, retractions: StoredRetractions) -> Result<(), EvalError> {
+    pub(super) async fn spread(&self, retractions: StoredRetractions) -> Result<(), EvalError> {
         let event = Event::Extended(ExtendedInput::OwnRetractions(retractions));
         self.inner.events.send(event).await.map_err(|_| EvalError::Closed)
     }

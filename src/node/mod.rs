@@ -50,6 +50,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 mod tool_calls;
+pub(crate) mod trust;
 #[cfg(feature = "wasm")]
 pub(crate) mod wasm_in_client;
 
@@ -89,6 +90,7 @@ pub use self::records::PayloadStream;
 pub(crate) use self::task::{Pending, spawn, spawn_blocking};
 pub(crate) use self::tool_calls::{CostlyCallGuard, CostlyCalls};
 pub(crate) use crate::cassette::Selection;
+pub(crate) use crate::cassette::refutations;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::error::EvalError;
 use crate::fabric::ExtendedInput;
@@ -99,6 +101,10 @@ use crate::request::{Accept, Name};
 /// The commit from which this executable was built. Only the `evalmesh` binary sets it, so that a
 /// new commit does not recompile the library.
 pub(crate) static COMMIT: OnceLock<String> = OnceLock::new();
+
+/// The directory in the data directory where commands keep what they know of workspaces.
+#[cfg(feature = "net")]
+pub(crate) const WORKSPACES_DIR: &str = "workspaces";
 
 /// A handle on a running node. See the module's front page.
 #[derive(Clone)]

@@ -109,6 +109,7 @@ pub(super) enum Task {
     RetractionsChecked,
     AnswersListed,
     KeptChecked,
+    LabelsChecked,
 }
 
 impl Event {

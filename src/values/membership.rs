@@ -22,6 +22,7 @@
 
 mod changes;
 mod invitations;
+mod labels;
 mod notes;
 mod trust;
 
@@ -31,10 +32,13 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(any(feature = "net", feature = "sim"))]
 pub(crate) use self::invitations::IssuedInvitation;
+#[cfg(feature = "net")]
+pub(crate) use self::invitations::labelled_token;
 #[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) use self::invitations::{Admitted, Invitations};
 #[cfg(feature = "node")]
 pub(crate) use self::invitations::{MAX_INVITATIONS, Terms};
+pub(crate) use self::labels::{LabelGrant, MAX_LABELLED};
 #[cfg(feature = "node")]
 pub(crate) use self::notes::is_note;
 use self::notes::{Kind, LATE, Note, SHORT_LIVED, end_of};
@@ -184,6 +188,9 @@ pub struct Members {
     /// The members whose grants all end, with the last end.
     short_lived: BTreeMap<NodeId, u32>,
     digest: u64,
+    /// By the node that has the label.
+    labels: BTreeMap<NodeId, LabelGrant>,
+    label_digest: u64,
 }
 
 impl Members {
@@ -200,6 +207,8 @@ impl Members {
             departures,
             short_lived,
             digest: 0,
+            labels: BTreeMap::new(),
+            label_digest: 0,
         };
         members.recompute();
         members
@@ -341,6 +350,7 @@ impl Members {
             }
             let members = self.recompute();
             self.drop_excess(me, &members);
+            self.review_labels(me);
         }
         changed
     }

@@ -18,10 +18,12 @@
 //!   Plumtree: `Link`, `Have`, `Graft` and `Prune`.
 
 mod extension;
+mod label;
 mod lease;
 mod listing;
 mod log;
 mod placement;
+mod refutation;
 mod retraction;
 mod sharing;
 
@@ -35,12 +37,14 @@ pub(crate) use self::extension::{
     EXTENDED_PROTOCOL, Extension, Frame, MAX_BUILD, MAX_MACHINE_NAME, NEWEST_PROTOCOL,
     SHARING_PROTOCOL,
 };
+pub(crate) use self::label::LabelMessage;
 pub use self::lease::Lease;
 pub(crate) use self::listing::{LISTING_POSITIONS, ListedAnswer, Listing, ListingMessage};
 pub use self::log::{
     Announcement, Batch, BatchDigest, EpochStart, LogItem, Manifest, Row, SegmentName, chain_start,
 };
 pub use self::placement::{Placement, Work};
+pub(crate) use self::refutation::{Finding, Refutation, Subject, Topic};
 pub(crate) use self::retraction::{
     CheckedRetractions, Retraction, RetractionMessage, RetractionSummary, StoredRetractions,
 };

@@ -26,7 +26,7 @@ use crate::error::LimitHit;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_OUTPUT_FILES, MAX_RECORD};
 use crate::reply::{BlobRef, Facts, OutputFile, Payload, Reply, Status, answer_digest};
-use crate::request::{Accept, Class, Name, RelPath, Request};
+use crate::request::{Accept, Class, Label, Name, RelPath, Request};
 
 /// The version byte of the canonical bytes.
 const RECORD_V1: u8 = 1;
@@ -135,7 +135,8 @@ pub struct Record {
     pub observed_at: u64,
     /// The node that observed it.
     pub producer: NodeId,
-    /// Where it ran: architecture and system.
+    /// Where it ran: architecture and system. If its producer had a label, that is the last word,
+    /// as in `label:ci`.
     pub host: SmolStr,
     /// The evaluator and its version.
     pub evaluator: SmolStr,
@@ -214,8 +215,25 @@ impl Record {
     #[must_use]
     pub fn is_accepted(&self, me: NodeId, accept: &Accept) -> bool {
         let is_listed = self.producer == me || accept.lists(self.producer);
-        // Upstream answers may have come from a node that the filter excludes.
-        *accept == Accept::Members || (is_listed && self.upstream.is_empty())
+        // Upstream answers may have come from a node that the filter excludes. Those of a labelled
+        // answer have its label.
+        *accept == Accept::Members
+            || (is_listed && self.upstream.is_empty())
+            || accept.lists_label(self.label())
+    }
+
+    /// The label under which its producer says that it was made. `Trust` checks that claim.
+    pub(crate) fn label(&self) -> Option<Label> {
+        self.host.split_once(Label::PREFIX)?.1.parse().ok()
+    }
+
+    /// The value of [`Self::host`] with this label, in place of any that it has.
+    pub(crate) fn host_with_label(host: &SmolStr, label: Option<Label>) -> SmolStr {
+        let plain = host.split_once(Label::PREFIX).map_or(&**host, |(plain, _)| plain.trim_end());
+        match label {
+            Some(label) => format!("{plain} {}{label}", Label::PREFIX).trim_start().into(),
+            None => plain.into(),
+        }
     }
 
     /// Makes the record of a reply that `producer` observed. Hashes inline payloads and sorts the

@@ -9,6 +9,7 @@
 //! scope. They contain inputs by digest, so it makes no difference how a payload is given.
 //! They do not contain the [`Options`]. `tests/it/request_id.rs` checks this for every field.
 
+mod label;
 mod options;
 mod text;
 
@@ -19,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::label::Label;
 pub(crate) use self::options::Terms;
 pub use self::options::{Accept, AnswerFrom, Options};
 pub use self::text::{Name, RelPath};

@@ -38,7 +38,8 @@ pub(crate) fn decode_extended(frame: &[u8]) -> Result<Frame, WireError> {
         Extension::Stream(_)
         | Extension::Retractions(_)
         | Extension::Listing(_)
-        | Extension::Sharing(_) => {
+        | Extension::Sharing(_)
+        | Extension::Labels(_) => {
             return Ok(Frame::Extension(extension));
         }
     };

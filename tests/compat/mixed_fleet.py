@@ -276,6 +276,44 @@ def forward_ban(old, new, start):
                               ids[victim][:10] in peers("--all", on=founder), False))
 
 
+def expect_refusal(words, function, *args, **options):
+    try:
+        function(*args, **options)
+    except Failed as error:
+        expect(f"{words!r} in {error}", words in str(error), True)
+    else:
+        raise Failed(f"expected a refusal with {words!r}")
+
+
+def with_labels(old, new, start):
+    """An old node gets no label and takes none in `accept`, but stays in a fleet that has some."""
+    nodes = founder, runner, desk = start("lf", new), start("runner", new), start("desk", old)
+    labelled = new.cli(founder, "invite", "--label", "ci")
+    expect_refusal("the invitation is unknown", old.cli, desk, "join", stdin=labelled)
+    new.cli(runner, "join", stdin=labelled)
+    old.cli(desk, "join", stdin=new.cli(founder, "invite"))
+    for node in nodes:
+        eventually(lambda node=node: expect(f"peers of {node.name}", node.peers(), 2))
+    share(runner, desk)
+    old.wasm(desk, "unlabelled")
+    eventually(lambda: new.wasm(founder, "unlabelled", "--cached-only"))
+    expect_refusal("status 125", new.wasm, runner, "unlabelled", "--cached-only")
+    expect_refusal("label:ci", old.wasm, desk, "unlabelled", "--accept", "label:ci")
+    expect_refusal("too old for labels", new.wasm, desk, "unlabelled", "--accept", "label:ci")
+
+    # A refutation passes through the fleet, and the old node goes on sharing.
+    (founder.folder / "evalmesh.toml").write_text("ignore = ['state']")
+    (founder.folder / "state").write_text("0")
+    test = ["run", "--fresh", "sh", "-c", "exit $(cat state)"]
+    new.cli(founder, *test)
+    (founder.folder / "state").write_text("1")
+    expect_refusal("status 1:", new.cli, founder, *test)
+    eventually(lambda: expect("it is listed", "evalmesh get" in new.cli(runner, "flaky"), True))
+    share(desk, founder)
+    for node in nodes:
+        node.stop()
+
+
 def step(title, function, *args):
     print(title, flush=True)
     function(*args)
@@ -324,6 +362,7 @@ def with_one_release(old, new, start):
         step("an old founder withdraws a new node's answer", withdraw, old1, new1, old2)
         step("a new founder has an old administrator", administer, new, old, start)
         step("an old founder has a new administrator", administer, old, new, start)
+    step("an old node among labels and refutations", with_labels, old, new, start)
     step("an old background node makes way", upgrade, old, new, old2)
 
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::hold::hold;
+use super::refuted;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, note, print_text, runtime};
 use crate::client::Host;
@@ -49,6 +50,12 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     };
     runtime()?.block_on(async {
         let node = args.node.open(&BTreeSet::new()).await?;
+        if let Some(id) = args.id
+            && let Some(is_cleared) = refuted::clear(&node, id).await?
+        {
+            node.close().await;
+            return refuted::report(is_cleared);
+        }
         let outcome = retract(&node, what, args.id.filter(|_| !args.only_dependants)).await;
         node.close().await;
         outcome.map(|()| exit::OK)

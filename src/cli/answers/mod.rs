@@ -5,3 +5,4 @@ pub(super) mod forget;
 pub(super) mod hold;
 pub(super) mod ledger;
 pub(super) mod pins;
+pub(super) mod refuted;

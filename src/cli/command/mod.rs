@@ -30,8 +30,8 @@ use super::{Failure, exit, logging, note, print_text, runtime};
 use crate::commands;
 use crate::commands::explain;
 use crate::commands::{
-    Doubt, NESTED_RUN_VAR, Outcome, PartCache, Provenance, Question, RunError, SettingsError,
-    Unrecordable, find_program, with_probability,
+    Doubt, Forgotten, NESTED_RUN_VAR, Outcome, PartCache, Provenance, Question, RunError,
+    SettingsError, Unrecordable, find_program, with_probability,
 };
 use crate::error::EvalError;
 use crate::id::Digest;
@@ -60,7 +60,8 @@ pub(super) struct Options {
     #[arg(help_heading = HEADING, long, value_name = "TIME")]
     #[arg(value_parser = humantime::parse_duration)]
     max_age: Option<Duration>,
-    /// Run this percentage of cached commands again, to check that they end in the same way.
+    /// Run this percentage of cached commands again, to check that they end in the same way. Files
+    /// that differ are named too.
     #[arg(help_heading = HEADING, long, value_name = "PERCENT", env = "EVALMESH_VERIFY")]
     #[arg(value_parser = parse_percent)]
     verify: Option<f64>,
@@ -74,7 +75,7 @@ pub(super) struct Options {
     /// Do not run the command: say whether it would hit, and if not, why.
     #[arg(help_heading = HEADING, long)]
     explain: bool,
-    /// Do not run the command: retract its cached answer.
+    /// Do not run the command: retract its cached answer. If it is flaky, let it be cached again.
     #[arg(help_heading = HEADING, long, conflicts_with = "explain")]
     forget: bool,
 }
@@ -219,6 +220,9 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                 {
                     drop(fs::File::create(marker));
                 }
+                if options.verify.is_some() {
+                    note_differences(&outcome, verbosity);
+                }
                 conclude(&host, &data_dir, &question, &outcome, verbosity).await
             }
             Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
@@ -268,7 +272,10 @@ async fn print_explanation(
 }
 
 async fn forget(host: &Host, data_dir: &Path, question: &Question) -> Result<u8, Failure> {
-    let ids = commands::forget(host, data_dir, question).await?;
+    let ids = match commands::forget(host, data_dir, question).await? {
+        Forgotten::Answers(ids) => ids,
+        Forgotten::Refutation { is_cleared } => return super::answers::refuted::report(is_cleared),
+    };
     print_text(if ids.is_empty() { "there was no answer\n" } else { "retracted\n" })?;
     super::answers::forget::note_reach(host, ids).await;
     Ok(exit::OK)
@@ -284,7 +291,7 @@ async fn conclude(
 ) -> Result<u8, Failure> {
     let is_verbose = verbosity > Verbosity::Quiet;
     let record = match outcome.provenance {
-        Provenance::Replayed { id, .. } if is_verbose => host.explain(id).await.ok(),
+        Provenance::Replayed { id, .. } if is_verbose => host.record_of(id).await.ok().flatten(),
         _ => None,
     };
     let names = record.as_ref().map(|_| Names::saved(data_dir));
@@ -337,6 +344,20 @@ fn report(
             Err(Failure::new(exit::FAILED, format!("cannot write its output: {error}"), None))
         }
         _ => Ok(outcome.status),
+    }
+}
+
+/// Says what `--verify` has found, even without `--verbose`.
+fn note_differences(outcome: &Outcome, verbosity: Verbosity) {
+    let files: Vec<_> = outcome.differing_files.union(&outcome.parts.differing_files).collect();
+    if !files.is_empty() {
+        note!("evalmesh: {}", one_line(&text::differing_files(&files)));
+    }
+    // Otherwise the report says it.
+    if verbosity == Verbosity::Quiet
+        && matches!(outcome.provenance, Provenance::Ran(Err(Unrecordable::Flaky)))
+    {
+        note!("evalmesh: not cached: {}", Unrecordable::Flaky);
     }
 }
 

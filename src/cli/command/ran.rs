@@ -27,8 +27,8 @@ pub(in crate::cli) struct Args {
     /// The command, as it was run.
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     argv: Vec<OsString>,
-    /// Whose records to trust: `own`, `members` of the fleet, or machines' names or ids, separated
-    /// by commas. An agent can forge the records of its own machine.
+    /// Whose records to trust: `own`, `members` of the fleet, or `label:NAME` and machines' names or
+    /// ids, separated by commas. An agent can forge the records of its own machine.
     #[arg(long, value_name = "WHOSE")]
     accept: Option<Whose>,
     /// Look for an answer that `run --local` cached on this machine.
@@ -59,8 +59,10 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         // `run --local` stores verdicts in a namespace (scope) that only this machine can compute.
         let host = if args.local { host.scope(local_scope(&data_dir)?) } else { host };
         Ok::<_, Failure>(match explain::ran(&host, &data_dir, &question).await? {
-            // `explain` fetches the record.
-            Ok(ran) => Ok((host.explain(ran.id).await?, ran)),
+            Ok(ran) => match host.record_of(ran.id).await? {
+                Some(record) => Ok((record, ran)),
+                None => Err(vec!["its answer has just been retracted".to_owned()]),
+            },
             Err(reasons) => Err(reasons),
         })
     })?;

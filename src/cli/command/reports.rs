@@ -13,10 +13,11 @@ use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, overview, print_text, runtime};
 use crate::commands::explain;
 use crate::error::EvalError;
-use crate::memo::FLAKY;
-use crate::node::ArgumentCopies;
+use crate::memo::{FLAKY, refuted};
 use crate::node::activity::{ActivityCall, Model, ModelTally, SavedCommand, Savings};
 use crate::node::control::calls;
+use crate::node::refutations::Disagreement;
+use crate::node::{ArgumentCopies, unix_micros};
 use crate::record::{Record, RootKind};
 
 /// Maximum number of entries that `flaky` lists.
@@ -83,15 +84,19 @@ fn model_table(models: &[Model]) -> String {
 }
 
 /// `evalmesh flaky`: lists commands that ended differently with the same inputs, and keys of the
-/// build cache that got two values. The node stores each case as a record of the kind [`FLAKY`].
+/// build cache that got two values.
 pub(in crate::cli) fn flaky(args: &Args) -> Result<u8, Failure> {
     let data_dir = args.node.data.resolve()?;
     let kind = FLAKY.parse().map_err(EvalError::from)?;
-    let records = runtime()?.block_on(async {
+    let (disagreements, records) = runtime()?.block_on(async {
         let node = args.node.connect().await?;
-        Ok::<_, Failure>(node.call(calls::select(Selection::Kind(kind), MAX_FLAKY)).await?)
+        let records = node.call(calls::select(Selection::Kind(kind), MAX_FLAKY)).await?;
+        Ok::<_, Failure>((node.disagreements().await?, records))
     })?;
     let names = Names::saved(&data_dir);
+    let copies = ArgumentCopies::in_directory(&data_dir);
+    let rows = disagreements.iter().take(MAX_FLAKY).map(|it| describe(it, &names, &copies));
+    print_text(&rows.collect::<Result<String, _>>()?)?;
     let row = |record: &Record| {
         // A trace lists the inputs (roots) of a record. Its `Question` root names the command or
         // key.
@@ -99,11 +104,29 @@ pub(in crate::cli) fn flaky(args: &Args) -> Result<u8, Failure> {
         let title = roots.find(|root| root.kind == RootKind::Question);
         let title = title.map_or(String::new(), |root| explain::display_command(&root.name));
         // Only the machine that ran a command has its arguments.
-        let title = ArgumentCopies::in_directory(&data_dir).of(record.request).unwrap_or(title);
+        let title = one_line(&copies.of(record.request).unwrap_or(title));
         format!("{}  {title}\n    evalmesh get {}\n", age_and_node(record, &names), record.request)
     };
     // Each repetition of a conflict has a record of its own.
     let mut listed = BTreeSet::new();
     let records = records.iter().filter(|record| listed.insert(record.request));
     print_text(&records.map(row).collect::<String>()).map(|()| exit::OK)
+}
+
+fn describe(
+    disagreement: &Disagreement,
+    names: &Names,
+    copies: &ArgumentCopies,
+) -> Result<String, EvalError> {
+    let Disagreement { subject, by, other, at, program, .. } = disagreement;
+    let id = refuted::report(*subject)?.id()?;
+    let age = format_duration(Duration::from_micros(unix_micros().saturating_sub(*at)));
+    let unlike =
+        if by == other { "before".to_owned() } else { format!("on {}", names.label(*other)) };
+    // Only the machine that ran a command has its arguments.
+    let title = one_line(&copies.of(id).unwrap_or_else(|| program.clone()));
+    Ok(format!(
+        "{age} ago on {}, unlike {unlike}  {title}\n    evalmesh get {id}\n",
+        names.label(*by)
+    ))
 }

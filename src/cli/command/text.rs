@@ -1,5 +1,6 @@
 //! Messages about cached commands: what a run did, and when.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::cli::names::Names;
@@ -73,11 +74,22 @@ pub(super) fn parts(tally: &Tally, is_asked: bool) -> Vec<String> {
     declined.take(MAX_NAMED).chain(uncached.take(MAX_NAMED)).chain(lost).chain(sum).collect()
 }
 
+/// The note about the files that `--verify` has found to differ.
+pub(super) fn differing_files(files: &[&PathBuf]) -> String {
+    let names: Vec<_> = files.iter().map(|path| path.display().to_string()).collect();
+    format!("files differ from those of the cached run: {}", first_few(&names))
+}
+
 /// The note after a failure of a command that did not get these variables.
 pub(super) fn withheld(names: &[String]) -> String {
+    let names = first_few(names);
+    format!("variables were withheld, because evalmesh.toml does not list them: {names}")
+}
+
+fn first_few(names: &[String]) -> String {
     const MAX_NAMED: usize = 8;
     let more = names.len().checked_sub(MAX_NAMED).filter(|more| *more > 0);
     let more = more.map_or_else(String::new, |more| format!(" and {more} more"));
     let names = names[..names.len().min(MAX_NAMED)].join(", ");
-    format!("variables were withheld, because evalmesh.toml does not list them: {names}{more}")
+    format!("{names}{more}")
 }

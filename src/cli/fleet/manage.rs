@@ -161,17 +161,24 @@ pub(in crate::cli) fn set_administrator(args: &NodeChoice, is_one: bool) -> Resu
 }
 
 pub(super) fn list(args: &ListArgs) -> Result<u8, Failure> {
-    let open = call_node(&args.node, calls::invitations())?;
+    let (open, labels) = runtime()?.block_on(async {
+        let node = super::connect(&args.node).await?;
+        let labels = node.call_if_known(calls::labels()).await?.unwrap_or_default();
+        Ok::<_, Failure>((call(&node, calls::invitations()).await?, labels.of_invitations))
+    })?;
     let mut table = new_table(["invitation", "admits", "used", "expires in"]);
     let mut lines = String::new();
     for OpenInvitation { id, role, member_for, used, uses, expires } in open {
         let role = if role == Role::Reader { "reader" } else { "member" };
         let admits = member_for.map(|time| format!(" for {}", roughly(time))).unwrap_or_default();
+        let label = labels.get(&id);
+        let admits = admits + &label.map(|it| format!(", label {it}")).unwrap_or_default();
         let left = roughly(Duration::from_micros(expires.saturating_sub(unix_micros())));
         table.add_row([id.short(), format!("{role}{admits}"), format!("{used} of {uses}"), left]);
         let object = json!({
             "id": id.short(),
             "role": role,
+            "label": label,
             "member_for_s": member_for.map(|time| time.as_secs()),
             "used": used,
             "uses": uses,

@@ -99,8 +99,9 @@ pub(crate) struct Args {
     /// Do not look for peers on the local network.
     #[arg(long)]
     no_mdns: bool,
-    /// Whose recorded answers to accept: `own`, `members` of the fleet, or machines' names or ids,
-    /// separated by commas. `run --accept` overrides this [default: members].
+    /// Whose recorded answers to accept: `own`, `members` of the fleet, or `label:NAME` and
+    /// machines' names or ids, separated by commas. `run --accept` overrides this
+    /// [default: members].
     #[arg(long, value_name = "WHOSE")]
     accept: Option<Whose>,
     /// Use QUIC with peers that support it.

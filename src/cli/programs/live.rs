@@ -31,8 +31,8 @@ type Timed = Result<(Answer, Duration), Failure>;
 pub(crate) struct FollowArgs {
     /// The id of a request, as `evalmesh status` lists it on the node that runs it.
     id: ContentId,
-    /// Whose output to trust: `own`, `members`, or machines' names or ids, separated by commas
-    /// [default: as configured].
+    /// Whose output to trust: `own`, `members`, or `label:NAME` and machines' names or ids,
+    /// separated by commas [default: as configured].
     #[arg(long, value_name = "WHOSE")]
     accept: Option<Whose>,
     /// Replay a finished run at the pace at which it was written.

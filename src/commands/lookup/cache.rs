@@ -5,17 +5,15 @@
 //!
 //! There are two keys. The shared one is the same in every checkout. Answers that are in doubt, or
 //! that need what the command left in caches, stand under a key that only this folder has.
-//!
-//! Invariant: a success is recorded unless the command has failed in the same state, and a failure
-//! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
-//! and nothing is recorded for it any more.
 
-use std::collections::{HashMap, VecDeque};
+mod conflicts;
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::flaky::is_same_failure;
 use super::verdict::{self, Verdict};
 use crate::client::Host;
 use crate::commands::key::input;
@@ -28,9 +26,9 @@ use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
 use crate::limits::MAX_RECORD;
-use crate::memo::FLAKY;
 use crate::memo::entry::{self, Entry, Key};
 use crate::memo::lists::Lists;
+use crate::memo::refuted::Refuted;
 use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
 use crate::record::{Evaluated, Record, Root, RootKind, Trace};
@@ -38,8 +36,6 @@ use crate::reply::Reply;
 
 /// The kind of the records of answers.
 const ANSWER_KIND: &str = "command";
-/// The kind of the marker for a command's first failure in a state.
-const FAILED_ONCE: &str = "command-failed";
 /// The kind of the entry that leads from a key to its newest answer, to explain misses.
 const NEWEST_KIND: &str = "command-newest";
 /// Limit on the lists of one key whose inputs a lookup fingerprints.
@@ -96,6 +92,12 @@ pub(crate) struct Cache<'a> {
     pub(crate) answer: Option<(ContentId, Origin)>,
     /// Why the newest answer that the lookup found was not replayed.
     pub(crate) declined: Option<Unreplayable>,
+    /// The refutations that apply to the present lookup.
+    refuted: Refuted,
+    /// Whether the command runs without a lookup, so that it may have an answer to compare with.
+    pub(crate) is_verifying: bool,
+    /// The files that the committed run has written with other contents than an earlier one.
+    pub(crate) differing_files: BTreeSet<PathBuf>,
     /// Where the command line is kept for the records of answers.
     pub(crate) copies: ArgumentCopies,
 }
@@ -115,6 +117,9 @@ impl<'a> Cache<'a> {
             used: None,
             answer: None,
             declined: None,
+            refuted: Refuted::default(),
+            is_verifying: false,
+            differing_files: BTreeSet::new(),
             copies: host.argument_copies(),
         }
     }
@@ -135,7 +140,7 @@ impl<'a> Cache<'a> {
                 }
             }
         }
-        Ok(())
+        self.load_refutations().await
     }
 
     /// The state of the next list, newest first.
@@ -161,9 +166,15 @@ impl<'a> Cache<'a> {
 
     /// The next recorded answer that holds for the inputs as they are.
     pub(crate) async fn next_answer(&mut self) -> Result<Option<(ContentId, Reply)>, EvalError> {
+        if self.is_flaky() {
+            return Ok(None);
+        }
         while let Some(state) = self.next_state().await? {
             let entry = self.entry(ANSWER_KIND, state)?;
             if let Some(crate::eval::Answer { reply, origin, .. }) = entry.fresh_answer().await? {
+                if !self.holds(reply.status.is_ok(), &Manifest::parts_of(&reply)).await? {
+                    continue;
+                }
                 self.answer = Some((entry.id, origin));
                 if let Some((list, inputs)) = self.latest.take()
                     && (self.question.embedding.is_some() || self.question.part.is_some())
@@ -203,23 +214,10 @@ impl<'a> Cache<'a> {
         // What a build with files of unknown origin does says nothing about a clean one.
         let is_comparable =
             |it: &State| *it != state && (doubt.is_none() || it.scope == Scope::Folder);
-        let states: Vec<_> =
-            self.states.iter().copied().filter(is_comparable).chain([state]).collect();
-        if let Some((marker, reason)) = self.objection(&states, &reply).await? {
-            let trace = Some(Trace { roots: vec![self.title()] });
-            let value = Evaluated {
-                reply: Reply { files: Vec::new(), ..reply },
-                trace,
-                upstream: Vec::new(),
-            };
-            let entry = self.entry(marker, state)?;
-            entry.put(value).await?;
-            if marker == FLAKY {
-                self.copy_line(&[&entry]);
-            }
-            self.retract(states.into_iter().chain(of_verdict.map(|(state, _)| state))).await?;
-            return Err(reason);
-        }
+        let mut states: Vec<_> = self.states.iter().copied().filter(is_comparable).collect();
+        states.extend(of_verdict.map(|(state, _)| state).filter(|it| !self.states.contains(it)));
+        states.push(state);
+        self.admit(&states, state, &reply).await?;
         let entry = self.entry(ANSWER_KIND, state)?;
         entry.put(self.traced(reply.clone(), &all_inputs)).await?;
         self.answer = Some((entry.id, Origin::Computed));
@@ -227,7 +225,9 @@ impl<'a> Cache<'a> {
         if is_part {
             return Ok(list);
         }
-        let verdict = entry::encode(&Verdict::new(self.question, reply.status, entry.id, doubt));
+        let mut verdict = entry::encode(&Verdict::new(self.question, &reply, entry.id, doubt));
+        // A record has a label only if the node had it when the run began.
+        verdict.facts.duration = took;
         let (verdict_state, verdict_inputs) =
             of_verdict.map_or((state, &all_inputs), |it| (it.0, &inputs));
         let [exact, latest] = self.verdicts(verdict_state)?;
@@ -293,7 +293,7 @@ impl<'a> Cache<'a> {
 
     /// The verdict of the last run with the same variables, and that of the last run with any.
     pub(crate) fn verdicts(&self, state: State) -> Result<[Entry<'a>; 2], EvalError> {
-        let key = || Key::new("verdict").and(state.digest);
+        let key = || Key::new("verdict").and(self.refuted.renew(state.digest));
         let exact = key().and(self.question.variables.digest());
         Ok([
             self.host.entry(verdict::KIND, exact.finish())?,
@@ -303,29 +303,6 @@ impl<'a> Cache<'a> {
 
     pub(crate) fn key(&self, scope: Scope) -> Digest {
         self.keys[usize::from(scope == Scope::Folder)]
-    }
-
-    /// Why a reply must not be recorded in view of earlier runs, and the marker that it leaves.
-    async fn objection(
-        &self,
-        states: &[State],
-        reply: &Reply,
-    ) -> Result<Option<(&'static str, Unrecordable)>, EvalError> {
-        let mut is_repeated = false;
-        for state in states {
-            let get = async |kind| self.entry(kind, *state)?.get().await;
-            let (flaky, earlier, failure) =
-                tokio::try_join!(get(FLAKY), get(ANSWER_KIND), get(FAILED_ONCE))?;
-            if flaky.is_some()
-                || earlier.is_some_and(|earlier| earlier.status != reply.status)
-                || failure.as_ref().is_some_and(|failure| !is_same_failure(failure, reply))
-            {
-                return Ok(Some((FLAKY, Unrecordable::Flaky)));
-            }
-            is_repeated |= failure.is_some();
-        }
-        Ok((!reply.status.is_ok() && !is_repeated)
-            .then_some((FAILED_ONCE, Unrecordable::FirstFailure)))
     }
 
     /// Makes a key lead to these inputs. Returns their state, and the hash of their list.
@@ -353,7 +330,8 @@ impl<'a> Cache<'a> {
     }
 
     fn entry_key(&self, state: State) -> Digest {
-        Key::new("answer").and(state.digest).and(self.question.surroundings()).finish()
+        let state = self.refuted.renew(state.digest);
+        Key::new("answer").and(state).and(self.question.surroundings()).finish()
     }
 
     fn lists(&self, scope: Scope) -> Lists {

@@ -48,7 +48,10 @@ pub(crate) async fn ran(
             Some(reason) => Err(vec![reason.to_string()]),
             None => Ok(ran),
         },
-        None => Err(or_else_unknown(differences(&cache, &history, true).await?)),
+        None => Err(match &cache.declined {
+            Some(reason) => vec![reason.to_string()],
+            None => or_else_unknown(differences(&cache, &history, true).await?),
+        }),
     };
     history.save_hashes();
     Ok(found)
@@ -71,6 +74,7 @@ pub(crate) async fn explain(
             None => reasons = vec!["it has an option with which it runs each time".to_owned()],
         }
     }
+    reasons.extend(cache.declined.take().map(|reason| reason.to_string()));
     if !reasons.is_empty() {
         return Ok(reasons);
     }
@@ -109,12 +113,17 @@ pub(crate) fn describe_variables(names: &[String]) -> String {
 
 async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option<Ran>, EvalError> {
     cache.begin(None).await?;
+    if cache.is_flaky() {
+        return Ok(None);
+    }
     let (host, variables, mut nearest) = (cache.host, &cache.question.variables, None);
     while let Some(state) = cache.next_state().await? {
         for (entry, is_exact) in cache.verdicts(state)?.into_iter().zip([true, false]) {
             let reply = entry.get_fresh().await?;
             let Some(verdict) = reply.as_ref().and_then(decode::<Verdict>) else { continue };
-            if host.why_missing(verdict.output).await? == Some(NotHeld::Retracted) {
+            if host.why_missing(verdict.output).await? == Some(NotHeld::Retracted)
+                || !cache.holds(verdict.status == 0, &verdict.parts).await?
+            {
                 continue;
             }
             if is_exact {

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::commands::key::question::Question;
 use crate::commands::reasons::doubt::Doubt;
+use crate::commands::record::answer::Manifest;
 use crate::id::{ContentId, Digest};
-use crate::reply::Status;
+use crate::reply::{Reply, Status};
 
 /// The kind of their records.
 pub(crate) const KIND: &str = "command-verdict";
@@ -25,22 +26,25 @@ pub(crate) struct Verdict {
     pub(crate) names: BTreeSet<String>,
     /// Makes each run's verdict a new one, whose age begins anew.
     recorded_at: u64,
+    /// The ids of the answers of its parts.
+    pub(crate) parts: Vec<ContentId>,
 }
 
 impl Verdict {
     pub(crate) fn new(
         question: &Question,
-        status: Status,
+        reply: &Reply,
         output: ContentId,
         doubt: Option<Doubt>,
     ) -> Self {
         Self {
-            status: if let Status::Exit(code) = status { code } else { 1 },
+            status: if let Status::Exit(code) = reply.status { code } else { 1 },
             output,
             doubt,
             variables: question.variables.digest(),
             names: question.variables.names(),
             recorded_at: crate::node::unix_micros(),
+            parts: Manifest::parts_of(reply),
         }
     }
 }

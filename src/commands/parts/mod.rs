@@ -18,8 +18,9 @@ mod shares;
 mod stand_in;
 mod store;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::os::fd::RawFd;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +51,9 @@ use crate::observe::{EventSink, Untracked};
 /// A test or script that ends sooner costs less than its lookup and its record.
 const MIN_DURATION: Duration = Duration::from_millis(20);
 
+/// Stands for the status of a part that a signal has ended.
+const CRASHED: i32 = 128;
+
 /// A stand-in forks a supervisor, which forks the program.
 const FORKS_OF_STAND_IN: i32 = 2;
 
@@ -64,6 +68,8 @@ pub(crate) struct Tally {
     pub(crate) uncached: Vec<(String, Unrecordable)>,
     /// The same for those that ran although they had an answer.
     pub(crate) declined: Vec<(String, Unreplayable)>,
+    /// The files that they have written with other contents than before.
+    pub(crate) differing_files: BTreeSet<PathBuf>,
     /// Why there were no parts from some moment on.
     pub(crate) lost: Option<Unrecordable>,
     /// The ids of their answers.
@@ -140,10 +146,10 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.store.wait_for_all_but(0);
         self.note_missing_stand_ins();
         self.history.save_cheap_parts(&self.cheap);
-        let Store { ids, mut uncached, lost, .. } = self.store;
+        let Store { ids, mut uncached, differing_files, lost, .. } = self.store;
         // Only the first few are shown.
         uncached.sort_by_key(|(_, why)| why.is_routine());
-        Tally { uncached, lost, ids, ..self.tally }
+        Tally { uncached, differing_files, lost, ids, ..self.tally }
     }
 
     /// Looks up the part of the current process. `None` if it is no part after all.
@@ -249,7 +255,8 @@ impl<'a, 'w> Parts<'a, 'w> {
         let Some(mut running) = self.running.remove(&self.current) else { return };
         let share = self.shares.end(self.current, now());
         // The observer does not follow signals to a stand-in.
-        if end.untracked.contains(&Untracked::Signal) {
+        let was_signalled = end.untracked.contains(&Untracked::Signal);
+        if was_signalled {
             self.on_untracked(Untracked::Signal);
         }
         let question = Arc::clone(running.question());
@@ -266,6 +273,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.cheap.add(line);
             return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::TooQuick));
         }
+        let code = end.code;
         match running.finish(end, share, self.writes) {
             Ok(answer) => {
                 let kind = question.part_kind().unwrap_or_default();
@@ -273,7 +281,13 @@ impl<'a, 'w> Parts<'a, 'w> {
                 self.each_watcher(|watcher| watcher.adopt_conditions(kind, inputs()));
                 self.store.record(question, running.states, answer);
             }
-            Err(reason) => self.store.decline(question.line(), reason),
+            Err(reason) => {
+                let has_crashed = code.is_none() && !was_signalled;
+                if has_crashed || (code != Some(0) && reason.leaves_status_valid()) {
+                    self.store.note_failure(&question, running.states, code.unwrap_or(CRASHED));
+                }
+                self.store.decline(question.line(), reason);
+            }
         }
     }
 }

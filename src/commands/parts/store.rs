@@ -3,7 +3,8 @@
 //! A lookup blocks that thread, and so all processes that name a path. Nothing in the command can
 //! thus change an input between the lookup and the replay. Recording happens in the background.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,8 +35,12 @@ pub(crate) struct PartCache {
     pub(crate) verified_percent: f64,
 }
 
-/// Ends with the id of the recorded answer.
-type Commit = JoinHandle<Result<Option<ContentId>, Unrecordable>>;
+type Commit = JoinHandle<Result<Committed, Unrecordable>>;
+
+struct Committed {
+    id: Option<ContentId>,
+    differing_files: BTreeSet<PathBuf>,
+}
 
 pub(super) struct Store {
     pub(super) cache: PartCache,
@@ -47,6 +52,8 @@ pub(super) struct Store {
     pub(super) ids: Vec<ContentId>,
     /// The command lines of the parts that were not recorded, with the reasons.
     pub(super) uncached: Vec<(String, Unrecordable)>,
+    /// The files that parts have written with other contents than before.
+    pub(super) differing_files: BTreeSet<PathBuf>,
 }
 
 impl Store {
@@ -60,6 +67,7 @@ impl Store {
             pending: VecDeque::new(),
             ids,
             uncached,
+            differing_files: BTreeSet::new(),
         }
     }
 
@@ -97,15 +105,28 @@ impl Store {
         }
         let (host, runtime, own) =
             (self.cache.host.clone(), self.runtime.clone(), question.clone());
+        let is_verifying = self.cache.is_fresh || self.cache.verified_percent > 0.0;
         let commit = async move || {
             let mut cache = Cache::new(&host, &own);
             cache.states = states;
+            cache.is_verifying = is_verifying;
             let silent = |_| Unrecordable::silent_node();
             timeout(NODE_TIMEOUT, Box::pin(cache.commit(answer))).await.map_err(silent)??;
-            Ok(cache.answer.map(|(id, _)| id))
+            Ok(Committed {
+                id: cache.answer.map(|(id, _)| id),
+                differing_files: cache.differing_files,
+            })
         };
         self.pending
             .push_back((question, self.runtime.spawn_blocking(move || runtime.block_on(commit()))));
+    }
+
+    /// Refutes the answers of a part that has failed, and has no answer of its own.
+    pub(super) fn note_failure(&mut self, question: &Question, states: Vec<State>, status: i32) {
+        let host = self.cache.host.clone();
+        let mut cache = Cache::new(&host, question);
+        cache.states = states;
+        self.call(Box::pin(cache.note_unrecorded(status)));
     }
 
     /// Waits until no more than `count` answers are still being recorded.
@@ -113,7 +134,10 @@ impl Store {
         let excess = self.pending.len().saturating_sub(count);
         for (question, commit) in self.pending.drain(..excess).collect::<Vec<_>>() {
             match self.runtime.block_on(commit) {
-                Ok(Ok(id)) => self.ids.extend(id),
+                Ok(Ok(Committed { id, differing_files })) => {
+                    self.ids.extend(id);
+                    self.differing_files.extend(differing_files);
+                }
                 Ok(Err(reason)) => {
                     if matches!(reason, Unrecordable::Node(_)) {
                         self.lose(reason.clone());

@@ -99,6 +99,20 @@ impl Unrecordable {
         matches!(self, Self::Signal | Self::TimedOut | Self::Untracked(Signal | OutputFailed))
     }
 
+    /// Whether the status of such a run can be held against an answer for the inputs that it began
+    /// with.
+    pub(crate) fn leaves_status_valid(&self) -> bool {
+        !self.is_disturbance()
+            && !self.is_due_to_observation()
+            && !matches!(
+                self,
+                Self::ChangedDuringRun(_)
+                    | Self::Contact
+                    | Self::InDoubt(_)
+                    | Self::RunningProgram(_)
+            )
+    }
+
     /// The setting that may help, as the end of a sentence.
     pub(crate) fn hint(&self) -> &'static str {
         match self {

@@ -2,10 +2,16 @@
 
 use std::path::PathBuf;
 
-/// Why the files of an answer are not restored. "It" is the command, and paths are relative to the
+/// Why an answer is not replayed. "It" is the command, and paths are relative to the
 /// workspace.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unreplayable {
+    #[error("it has ended differently with the same files; see `evalmesh flaky`")]
+    Refuted,
+    #[error("one of its parts has ended differently since; see `evalmesh flaky`")]
+    RefutedPart,
+    #[error("it has passed with the same files, but has failed since")]
+    Failed,
     /// The file is neither as the command found it, nor generated. Or its directory is gone.
     #[error("a file that it writes was changed or removed: {}", .0.display())]
     Changed(PathBuf),

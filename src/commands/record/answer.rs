@@ -242,8 +242,41 @@ fn parents_of_neighbors(
 impl Manifest {
     /// Returns `None` if the reply has no valid manifest, or must not be replayed.
     pub(crate) fn of(reply: &Reply) -> Option<Self> {
-        let [_, manifest] = &reply.files[..] else { return None };
-        postcard::from_bytes(manifest.data.bytes()?).ok().filter(|it: &Self| it.is_replayable)
+        Self::with_data(reply).map(|(manifest, _)| manifest).filter(|it| it.is_replayable)
+    }
+
+    /// A reply's manifest, and the data of its files.
+    fn with_data(reply: &Reply) -> Option<(Self, &[u8])> {
+        let [data, manifest] = &reply.files[..] else { return None };
+        let data = data.data.bytes().map_or(&[][..], |bytes| bytes);
+        Some((postcard::from_bytes(manifest.data.bytes()?).ok()?, data))
+    }
+
+    /// The ids of the answers of a reply's parts.
+    pub(crate) fn parts_of(reply: &Reply) -> Vec<ContentId> {
+        Self::with_data(reply).map(|(manifest, _)| manifest.parts).unwrap_or_default()
+    }
+
+    /// The files that two runs have both written, with different contents.
+    pub(crate) fn differing_files(one: &Reply, other: &Reply) -> Vec<PathBuf> {
+        let Some(((one, one_data), (other, other_data))) =
+            Self::with_data(one).zip(Self::with_data(other))
+        else {
+            return Vec::new();
+        };
+        let others: HashMap<_, _> = other.changes.iter().map(|it| (&it.name, it)).collect();
+        let differs = |change: &&Change| {
+            let Some(other) = others.get(&change.name) else { return false };
+            match (&change.entry, &other.entry) {
+                // Their fingerprints cover the paths of their checkouts.
+                (Entry::File(one), Entry::File(other)) if one.is_portable && other.is_portable => {
+                    !one.pieces(one_data).eq(other.pieces(other_data))
+                }
+                _ => change.after != other.after,
+            }
+        };
+        let name = |change: &Change| String::from_utf8_lossy(&change.name).into_owned().into();
+        one.changes.iter().filter(differs).map(name).collect()
     }
 
     /// Plans the restoration of the files.

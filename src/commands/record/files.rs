@@ -79,6 +79,13 @@ pub(crate) struct PackedFile {
     pub(crate) wrapping: Option<Wrapping>,
 }
 
+impl PackedFile {
+    /// Its stretches of data in `payload`. One that a damaged answer lacks is `None`.
+    pub(crate) fn pieces<'a>(&self, payload: &'a [u8]) -> impl Iterator<Item = Option<&'a [u8]>> {
+        self.extents.iter().map(|(_, range)| payload.get(range.clone()))
+    }
+}
+
 /// Packs what a command changed. `run` is the time during which it ran.
 pub(crate) fn pack(
     observed: &Observed,

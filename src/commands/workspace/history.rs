@@ -21,11 +21,9 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::id::Digest;
 use crate::memo::contents;
 use crate::memo::entry::Key;
-use crate::node::unix_micros;
+use crate::node::{WORKSPACES_DIR, unix_micros};
 use crate::private_files;
 
-/// The subdirectory of the data directory that holds the files.
-const STATE_DIR: &str = "workspaces";
 /// The length of the files' names, which are prefixes of hashes.
 const FILE_NAME_LEN: usize = 16;
 /// Limit on the files of all workspaces. The least recently written one is evicted.
@@ -103,7 +101,7 @@ pub(crate) struct History {
 impl History {
     /// Also loads the hashes of files that earlier processes have computed.
     pub(crate) fn open(data_dir: &Path, workspace: &Path) -> Self {
-        let dir = data_dir.join(STATE_DIR);
+        let dir = data_dir.join(WORKSPACES_DIR);
         let _ = private_files::create_dir_all(&dir);
         contents::load(&dir.join("contents"));
         Self { dir: Some(dir), workspace: workspace.to_owned() }

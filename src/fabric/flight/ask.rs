@@ -28,7 +28,7 @@ use crate::limits::{
     ASK_TIMEOUT, BUSY_PEER_TIMEOUT, INITIAL_RTT, MAX_ASKED_CACHED_ONLY, MAX_HOLDERS,
     MAX_HOLDERS_ASKED, MAX_PAYLOAD,
 };
-use crate::message::{AskId, Message};
+use crate::message::{AskId, Extension, LabelMessage, Message, SHARING_PROTOCOL};
 use crate::proof::Evidence;
 use crate::verified::{Checked, VerifiedReply};
 
@@ -100,9 +100,12 @@ impl Fabric {
             holders.retain(|peer| self.scores.may_be_asked(*peer, step.now));
         }
         let accept = flight.accept.clone();
-        // Peers that the callers explicitly list as trusted come first.
-        holders.sort_by_key(|peer| (!accept.lists(*peer), self.holder_rank(step.now, *peer)));
-        holders.truncate(MAX_HOLDERS_ASKED);
+        // Peers whose own answers the callers accept come first.
+        holders.sort_by_key(|it| (!self.is_source(&accept, *it), self.holder_rank(step.now, *it)));
+        // The index does not say which holder has a copy of the answer with a label.
+        if !self.wants_label(&accept) {
+            holders.truncate(MAX_HOLDERS_ASKED);
+        }
         if holders.is_empty() {
             // Try to reach the disconnected holders. `ask_new_peer` asks them once connected.
             for peer in disconnected {
@@ -118,7 +121,8 @@ impl Fabric {
             holders = self.live_peers().collect();
             // So slight a chance is not worth waiting for a silent peer.
             holders.retain(|peer| self.liveness(step.now, *peer) == Liveness::Alive);
-            holders.sort_by_key(|peer| (!accept.lists(*peer), self.holder_rank(step.now, *peer)));
+            holders
+                .sort_by_key(|it| (!self.is_source(&accept, *it), self.holder_rank(step.now, *it)));
             holders.truncate(MAX_ASKED_CACHED_ONLY);
         }
         // Give the best holder time to respond before the answer is also computed locally.
@@ -185,7 +189,13 @@ impl Fabric {
         };
         let ask = self.register_ask(step, flight_id, peer, ASK_TIMEOUT, AskKind::Lookup);
         let Some(flight) = self.flights.get(&flight_id) else { return };
-        step.out.push(Output::Send(peer, Message::Ask { ask, id: flight.question_id }));
+        let id = flight.question_id;
+        if flight.accept.has_labels() && self.peers[&peer].protocol >= SHARING_PROTOCOL {
+            let message = LabelMessage::Ask { ask, id, accept: flight.accept.clone() };
+            self.send_extension(step, peer, Extension::Labels(message));
+        } else {
+            step.out.push(Output::Send(peer, Message::Ask { ask, id }));
+        }
         self.counters.asks_sent += 1;
         if !flight.candidates.is_empty() && flight.hedge_timer.is_none() {
             let after = self.hedge_delay(peer);
@@ -442,6 +452,10 @@ impl Fabric {
 
     /// Corrects the holder index after a peer turned out not to have an answer.
     pub(super) fn remove_false_holder(&mut self, step: &Step<'_>, peer: NodeId, fingerprint: u64) {
+        // The peer may well have an answer, but without this node's label. It may yet get one.
+        if self.fleet.members.own_label(self.config.me).is_some() {
+            return;
+        }
         // A peer that never announced the answer keeps its score.
         if self.holders.holders(fingerprint).contains(&peer) {
             self.scores.note_miss(peer, step.now);

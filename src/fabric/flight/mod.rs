@@ -246,7 +246,8 @@ impl Fabric {
         // A question without a request is a pure look-up by id, which can always be shared.
         let is_shared =
             question.request.as_ref().is_none_or(|resolved| resolved.request.class.is_memoised());
-        let key = (question.id, question.accept.clone());
+        let accept = self.simplified(&question.accept);
+        let key = (question.id, accept.clone());
         let joined = is_shared.then(|| self.joinable_flights.get(&key).copied()).flatten();
         if let Err(busy) = self.check_capacity(joined.is_some()) {
             return step.out.push(Output::Deliver(question.caller, Err(busy)));
@@ -254,7 +255,7 @@ impl Fabric {
         self.counters.joined += u64::from(joined.is_some());
         let flight_id = joined.unwrap_or_else(|| {
             let flight_id = FlightId(self.fresh_id());
-            let flight = Flight::new(question.id, question.accept.clone());
+            let flight = Flight::new(question.id, accept);
             self.flights.insert(flight_id, Box::new(flight));
             if is_shared {
                 self.joinable_flights.insert(key, flight_id);

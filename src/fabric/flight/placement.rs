@@ -189,8 +189,7 @@ impl Fabric {
             *load.entry(placed.peer).or_default() += 1;
         }
         let offering = self.placements.offering(&work.class);
-        let untried =
-            offering.filter(|peer| !tried.contains(peer) && self.is_connected_member(*peer));
+        let untried = offering.filter(|peer| !tried.contains(peer) && self.may_compute(*peer));
         let Some(peer) = untried.min_by_key(|peer| (load.get(peer).copied(), *peer)) else {
             return self.fail_compute(step, flight_id, &error, None);
         };
@@ -295,7 +294,12 @@ impl Fabric {
     /// Whether there is a peer with a fitting device that was not tried.
     fn has_untried(&self, placed: &Placed) -> bool {
         let mut offering = self.placements.offering(&placed.work.class);
-        offering.any(|peer| !placed.tried.contains(&peer) && self.is_connected_member(peer))
+        offering.any(|peer| !placed.tried.contains(&peer) && self.may_compute(peer))
+    }
+
+    /// Whether a peer can be asked, and this node would use its answer.
+    fn may_compute(&self, peer: NodeId) -> bool {
+        self.is_connected_member(peer) && self.is_source(&Accept::Members, peer)
     }
 
     /// Removes the placed evaluation from a flight, if `selects` is true for it.

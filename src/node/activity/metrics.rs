@@ -1,7 +1,7 @@
 //! The metrics of a node, in the `OpenMetrics` text format.
 //!
-//! Counters begin at 0 with each start, as Prometheus expects. Apart from the node's own name,
-//! labels have a fixed set of values.
+//! Counters begin at 0 with each start, as Prometheus expects. Apart from the node's own name and
+//! the members that disagree, labels have a fixed set of values.
 
 use std::sync::atomic::AtomicU64;
 
@@ -15,6 +15,7 @@ use prometheus_client::registry::Registry;
 
 use super::lookup::{Credit, Kind, Lookup, Outcome, Reason, Source};
 use super::overview::Summary;
+use crate::cassette::refutations::Disagreement;
 use crate::node::status::{PeerState, Status};
 
 /// Clones share their values.
@@ -108,6 +109,7 @@ pub(super) fn encode(
     status: &Status,
     summary: &Summary,
     name: Option<String>,
+    disagreements: &[Disagreement],
 ) -> String {
     let mut registry = Registry::with_prefix("evalmesh");
     let about = [
@@ -119,6 +121,7 @@ pub(super) fn encode(
     counters.register(&mut registry);
     register_gauges(&mut registry, status, summary);
     register_traffic(&mut registry, status);
+    register_disagreements(&mut registry, disagreements);
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = text::encode(&mut text, &registry);
@@ -159,6 +162,15 @@ fn register_gauges(registry: &mut Registry, status: &Status, summary: &Summary) 
             registry.register(name, help, ConstGauge::new(share));
         }
     }
+}
+
+fn register_disagreements(registry: &mut Registry, disagreements: &[Disagreement]) {
+    let by_member = Family::<[(&str, String); 1], Gauge>::default();
+    for (member, count) in Disagreement::count_by_node(disagreements) {
+        by_member.get_or_create(&[("member", member.to_string())]).set(count.into());
+    }
+    let help = "Commands that ended differently on this member and another one";
+    registry.register("disagreements", help, by_member);
 }
 
 fn register_traffic(registry: &mut Registry, status: &Status) {

@@ -289,7 +289,14 @@ impl Node {
         let (status, summary) = (self.status().await, self.summary().await);
         let names = self.names().await;
         let counters = self.inner.activity.state().counters.clone();
-        metrics::encode(&counters, &status, &summary, names.get(&self.id()).cloned())
+        let disagreements = self.disagreements().await.unwrap_or_default();
+        metrics::encode(
+            &counters,
+            &status,
+            &summary,
+            names.get(&self.id()).cloned(),
+            &disagreements,
+        )
     }
 
     fn set_progress(&self, number: u64, progress: Option<Progress>) {

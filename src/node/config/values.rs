@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::id::NodeId;
 use crate::message::MAX_MACHINE_NAME;
-use crate::request::{Accept, Name};
+use crate::request::{Accept, Label, Name};
 use crate::stream::Profile;
 
 /// `default.toml` explains each field. A build checks all of them, also those it has no use for.
@@ -59,7 +59,9 @@ impl Values {
             #[cfg(not(feature = "net"))]
             "peers" => {}
             "quic" => self.quic = parse_switch(one()?)?,
-            "accept" => self.accept = parse(one()?, "`own`, `members` or ids of nodes")?,
+            "accept" => {
+                self.accept = parse(one()?, "`own`, `members`, `label:NAME` or ids of nodes")?
+            }
             "patience" => self.patience = unless_auto()?.map(parse_time).transpose()?,
             "disk_budget" => self.disk_budget = unless_auto()?.map(parse_budget).transpose()?,
             "keep" => self.keep = parse_switch(one()?)?,
@@ -139,7 +141,13 @@ pub(crate) fn accept_text(accept: &Accept) -> String {
     match accept {
         Accept::Members => "members".to_owned(),
         Accept::Only(nodes) if nodes.is_empty() => "own".to_owned(),
-        Accept::Only(nodes) => nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
+        Accept::Only(ids) => {
+            let words = ids.iter().map(|id| match Label::of_id(*id) {
+                Some(label) => format!("{}{label}", Label::PREFIX),
+                None => id.to_string(),
+            });
+            words.collect::<Vec<_>>().join(",")
+        }
     }
 }
 

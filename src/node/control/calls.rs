@@ -17,20 +17,23 @@ use serde::de::DeserializeOwned;
 
 use super::protocol::{Call, CallError, Response};
 use crate::cassette::Selection;
+use crate::cassette::refutations::{Disagreement, Findings};
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::gpu::Devices;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::membership::Role;
+use crate::message::{Subject, Topic};
 use crate::node::activity::ActivityCall;
 use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
 use crate::node::fleet::machines::Machine;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{Items, StreamCall, StreamResponse};
+use crate::node::trust::{OwnLabels, TrustCall, TrustResponse};
 use crate::node::{Copies, Forget};
 use crate::placement::{Offer, Place, Report};
 use crate::record::{Evaluated, Record};
-use crate::request::{Accept, Class, Engine, Name, Request, Terms};
+use crate::request::{Accept, Class, Engine, Label, Name, Request, Terms};
 use crate::slot::{Reconciled, Registration, SlotKind};
 use crate::stream::protocol::{Op, Outcome};
 use crate::stream::{Metadata, Profile, Stats};
@@ -164,6 +167,48 @@ pub(crate) fn forget(what: Forget) -> Typed<Vec<ContentId>> {
 
 pub(crate) fn retracted_here_only(ids: Vec<ContentId>) -> Typed<Vec<ContentId>> {
     typed!(Call::RetractedHereOnly(ids), Response::Forgotten(ids) => ids)
+}
+
+// Refutations and labels; see `TrustCall`.
+
+macro_rules! trust {
+    ($call:expr, $response:pat => $value:expr) => {
+        typed!(Call::Trust($call), Response::Trust($response) => $value)
+    };
+}
+
+pub(crate) fn refutations(topics: Vec<Topic>, accept: Option<Accept>) -> Typed<Vec<Disagreement>> {
+    trust!(TrustCall::Refutations(topics, accept), TrustResponse::Disagreements(all) => all)
+}
+
+pub(crate) fn disagreements() -> Typed<Vec<Disagreement>> {
+    trust!(TrustCall::Reported, TrustResponse::Disagreements(all) => all)
+}
+
+pub(crate) fn refute(findings: Findings) -> Typed<()> {
+    trust!(TrustCall::Refute(findings), TrustResponse::Signed => ())
+}
+
+pub(crate) fn clear_refutations(subjects: Vec<Subject>) -> Typed<()> {
+    trust!(TrustCall::Clear(subjects), TrustResponse::Signed => ())
+}
+
+pub(crate) fn accepted_record(id: ContentId, accept: Option<Accept>) -> Typed<Option<Record>> {
+    trust!(TrustCall::AcceptedRecord(id, accept), TrustResponse::Record(it) => it.map(|it| *it))
+}
+
+pub(crate) fn invite_labelled(
+    label: Label,
+    uses: u32,
+    lifetime: Duration,
+    member_for: Option<Duration>,
+) -> Typed<Option<String>> {
+    let call = TrustCall::Invite { label, uses, lifetime, member_for };
+    trust!(call, TrustResponse::Invitation(line) => line).once()
+}
+
+pub(crate) fn labels() -> Typed<OwnLabels> {
+    trust!(TrustCall::Labels, TrustResponse::Labels(labels) => labels)
 }
 
 // Slots. A second removal would report that there was nothing to remove.

@@ -28,8 +28,8 @@ use self::error::broken;
 use super::calls::{self, Typed};
 use super::endpoint::{self, Stream};
 use super::protocol::{
-    self, Call, CallError, DATA_WINDOW, Greeting, OLDEST_VERSION, Response, TERMS_VERSION,
-    ToClient, ToNode, VERSION,
+    self, Call, CallError, DATA_WINDOW, Greeting, LABELS_VERSION, OLDEST_VERSION, Response,
+    TERMS_VERSION, ToClient, ToNode, VERSION,
 };
 use crate::error::EvalError;
 use crate::eval::{Answer, AnswerFuture, Eval};
@@ -42,7 +42,7 @@ use crate::node::Forget;
 use crate::node::status::{AbsentNode, Expelled, Holders, Status};
 use crate::record::Record;
 use crate::reply::{BlobRef, Payload, Reply};
-use crate::request::{AnswerFrom, Code, Name, Request, Slot, Source, Terms};
+use crate::request::{Accept, AnswerFrom, Code, Name, Request, Slot, Source, Terms};
 
 /// A larger payload is first sent by reference; see [`Client::ask`].
 const MAX_INLINE_BYTES: usize = 64 * 1024;
@@ -233,6 +233,7 @@ impl Client {
             Some(Source::Payload(Payload::Inline(input))) => input.clone(),
             _ => Bytes::new(),
         };
+        self.check_accept(request.options.accept.as_ref())?;
         let opening = if self.version >= TERMS_VERSION {
             ToNode::EvalOnTerms(Box::new(request), terms)
         } else if terms.not_before > 0 {
@@ -363,9 +364,19 @@ impl Client {
         Ok((call.read)(self.send(call.call).await?)?)
     }
 
+    /// An older node would take a label for the id of an unknown member.
+    fn check_accept(&self, accept: Option<&Accept>) -> Result<(), EvalError> {
+        if self.version < LABELS_VERSION && accept.is_some_and(Accept::has_labels) {
+            let why = "the running node is too old for labels; restart it with this version";
+            return Err(EvalError::Failed(why.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Makes a call with a single response. One that the node is too old for is not sent: it fails
     /// with [`ClientError::OtherVersion`], and the connection stays usable.
     pub(crate) async fn send(&self, call: Call) -> Result<Response, ClientError> {
+        self.check_accept(call.accept()).map_err(CallError::Eval)?;
         if call.since() > self.version {
             let path = self.connection.data_dir.clone();
             return Err(ClientError::OtherVersion { path, node_is_older: true });

@@ -98,6 +98,11 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
             node.withdraw_replaced(id).await?;
             Response::Done
         }
+        Call::Trust(call) => match node.trust_call(call).await {
+            // Clients fail over only on errors of this type.
+            Err(super::FleetError::Node(error)) => return Err(error.into()),
+            response => Response::Trust(response?),
+        },
         Call::Holders(id) => Response::Holders(node.holders(id).await?),
         #[cfg(feature = "gpu")]
         Call::Devices => Response::Devices(Box::new(node.devices().await?)),

@@ -39,6 +39,7 @@ use crate::membership::Role;
 use crate::node::fleet::calls::{FleetCall, FleetResponse};
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{StreamCall, StreamResponse};
+use crate::node::trust::{TrustCall, TrustResponse};
 use crate::node::{Copies, FleetError, Forget};
 use crate::record::{Evaluated, Record};
 use crate::reply::BlobRef;
@@ -51,6 +52,8 @@ pub(super) const VERSION: u8 = 14;
 pub(super) const OLDEST_VERSION: u8 = 11;
 /// The version that added [`ToNode::EvalOnTerms`].
 pub(super) const TERMS_VERSION: u8 = 14;
+/// The first version whose nodes know labels.
+pub(super) const LABELS_VERSION: u8 = 14;
 /// The maximum number of calls in flight on one connection; see [`calls_for_client`].
 pub(super) const MAX_CALLS: usize = 4096;
 /// How many `Data` messages of one call may be sent and not yet confirmed with `Ack`.
@@ -125,6 +128,8 @@ pub(crate) enum Call {
     GetOnTerms(ContentId, Option<Accept>, Terms),
     /// Withdraws the observations that the node's latest one has replaced, in the whole fleet.
     WithdrawReplaced(ContentId),
+    /// Refutations and labels.
+    Trust(TrustCall),
 }
 
 impl Call {
@@ -139,8 +144,21 @@ impl Call {
             | Self::RetractedHereOnly(_)
             | Self::Fleet(_)
             | Self::Activity(_) => 13,
-            Self::Clients | Self::GetOnTerms(..) | Self::WithdrawReplaced(_) => 14,
+            Self::Clients | Self::GetOnTerms(..) | Self::WithdrawReplaced(_) | Self::Trust(_) => 14,
             _ => OLDEST_VERSION,
+        }
+    }
+
+    /// Whose answers the caller accepts, if it says so in a call that older nodes know.
+    pub(super) fn accept(&self) -> Option<&Accept> {
+        match self {
+            Self::Eval(request) | Self::Stream(StreamCall::Run { request, .. }) => {
+                request.options.accept.as_ref()
+            }
+            Self::Stream(StreamCall::Op(_, accept, _) | StreamCall::Follow { accept, .. }) => {
+                accept.as_ref()
+            }
+            _ => None,
         }
     }
 }
@@ -173,6 +191,7 @@ pub(crate) enum Response {
     Fleet(FleetResponse),
     Activity(String),
     Clients(Vec<Option<u32>>),
+    Trust(TrustResponse),
 }
 
 /// Why a node did not do what a client asked.

@@ -46,12 +46,12 @@ use crate::cassette::limits::RECORDER_BYTES;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::evaluator::Cancel;
 use crate::fabric::{
-    CallerId, Disconnect, Effects, ExtendedEffects, FlightId, Input, PeerConnection, PeerEvalId,
-    Time,
+    CallerId, Disconnect, Effects, ExtendedEffects, ExtendedInput, FlightId, Input, PeerConnection,
+    PeerEvalId, Time,
 };
 use crate::id::{ContentId, Digest, NodeId, Token};
 use crate::identity::{Ed25519, MemoVerifier, Signer};
-use crate::membership::{Admitted, Grant, Members, NotAdmitted};
+use crate::membership::{Admitted, Grant, LabelGrant, Members, NotAdmitted};
 use crate::message::{
     Announcement, AskId, Extension, Lease, ListedAnswer, Manifest, Message, Retraction,
     SegmentName, Work,
@@ -62,6 +62,7 @@ use crate::node::peer_streams::{Outgoing, PeerStreams};
 use crate::node::{Node, spawn, spawn_blocking};
 use crate::proof::{Evidence, Hash};
 use crate::record::{Evaluated, Observation, Resolved};
+use crate::request::{Accept, Label};
 use crate::simulated::{Ended, Operation, Traced};
 use crate::stream::protocol::{Caller, StreamMessage};
 use crate::verified::VerifiedReply;
@@ -233,12 +234,20 @@ impl ExtendedEffects for NodeEffects {
         upkeep::check_retractions(self, from, page, members);
     }
 
+    fn check_labels(&mut self, from: NodeId, grants: Vec<LabelGrant>, members: Arc<Members>) {
+        upkeep::check_labels(self, from, grants, members);
+    }
+
+    fn look_up_accepted(&mut self, peer: NodeId, ask: AskId, id: ContentId, accept: Accept) {
+        serve::answer(self, peer, ask, id, accept);
+    }
+
     fn list_answers(&mut self, keeper: NodeId, ask: AskId, positions: Range<u64>) {
         upkeep::list_answers(self, keeper, ask, positions);
     }
 
-    fn check_kept(&mut self, ask: AskId, answer: ListedAnswer) {
-        upkeep::check_kept(self, ask, answer);
+    fn check_kept(&mut self, ask: AskId, answer: ListedAnswer, label: Option<Label>) {
+        upkeep::check_kept(self, ask, answer, label);
     }
 }
 
@@ -409,7 +418,7 @@ impl Effects for NodeEffects {
 
     /// Looks up an answer that a peer asked for.
     fn look_up(&mut self, peer: NodeId, ask: AskId, id: ContentId) {
-        serve::answer(self, peer, ask, id);
+        serve::answer(self, peer, ask, id, Accept::Members);
     }
 
     /// Reads for a peer a part of the large output whose hash is `blob`.
@@ -456,10 +465,16 @@ impl Effects for NodeEffects {
             |_| Input::Wake,
             move || {
                 let admitted = node.inner.fleet.admit(&*signer, peer, token, &members);
-                let grant = admitted.map(|Admitted { grant, notes }| {
+                let grant = admitted.map(|Admitted { grant, mut notes, label }| {
+                    // A label is in force only with its grant.
+                    notes.extend(label.map(|_| grant));
                     let notes = Event::Fabric(Input::grants_issued(node.id(), notes));
                     // The loop may have ended.
                     drop(node.inner.events.blocking_send(notes));
+                    if let Some(label) = label {
+                        let label = ExtendedInput::LabelsChecked(node.id(), Ok(vec![label]));
+                        drop(node.inner.events.blocking_send(Event::Extended(label)));
+                    }
                     grant
                 });
                 Input::InvitationRedeemed(peer, grant)
@@ -470,11 +485,7 @@ impl Effects for NodeEffects {
     /// Makes the cassette trust only the answers of these members and of this node, and saves the
     /// membership to disk.
     fn members_changed(&mut self, members: Arc<Members>) {
-        let cassette = self.cassette();
-        // Without a `trust`, the cassette accepts all answers.
-        if let Some(trust) = cassette.trust() {
-            cassette.set_trust(trust.with_members(members, self.node.unix_micros()));
-        }
+        self.node.cassette().set_members(members, self.node.unix_micros());
         self.network.on_members_changed();
         let node = self.node.clone();
         let write_fleet_file = move || node.inner.fleet.update(|| node.cassette().trust());

@@ -66,7 +66,10 @@ pub(crate) enum FleetRefusal {
     NoFleet,
     #[error("only {}, which founded the fleet, promotes and demotes", .0.short())]
     NotFounder(NodeId),
-    #[error("{} is a reader, a short-lived member, the founder, or not in the fleet", .0.short())]
+    #[error(
+        "{} is a reader, a short-lived member, the founder, or not in the fleet, or has a label",
+        .0.short()
+    )]
     NotEligible(NodeId),
     #[error("without this node, the fleet would have no administrator")]
     LastAdministrator,

@@ -8,7 +8,8 @@
 //!
 //! A node without the file is in no fleet. The file has a version byte and the postcard encoding of
 //! [`Fleet`], and only its owner can read it. In version 2 the [`Terms`] of each invitation follow.
-//! It is written only if one has any, so that older programs can open the file where possible.
+//! In version 3 the label of each invitation follows these, and then the labels of members. The
+//! lowest version that holds all is written, so that older programs can open it where possible.
 //!
 //! Invariants: the file is replaced atomically, and the use of an invitation is saved before the
 //! guest is admitted.
@@ -24,7 +25,9 @@ use tracing::warn;
 
 use crate::id::{NodeId, Token};
 use crate::identity::Signer;
-use crate::membership::{Admitted, Grant, Invitations, Members, NotAdmitted, Terms, Trust};
+use crate::membership::{
+    Admitted, Grant, Invitations, LabelGrant, Members, NotAdmitted, Terms, Trust,
+};
 use crate::node::unix_micros;
 use crate::private_files;
 
@@ -58,6 +61,8 @@ pub(crate) struct Fleet {
     pub(crate) lost_at: u64,
     pub(crate) grants: Vec<Grant>,
     pub(crate) invitations: Invitations,
+    #[serde(skip)]
+    pub(crate) labels: Vec<LabelGrant>,
 }
 
 impl Fleet {
@@ -70,6 +75,7 @@ impl Fleet {
             lost_at: 0,
             grants: Vec::new(),
             invitations: Invitations::default(),
+            labels: Vec::new(),
         }
     }
 
@@ -77,6 +83,7 @@ impl Fleet {
     pub(crate) fn members(&self, me: NodeId) -> Members {
         let mut members = Members::new(self.founder);
         members.merge(me, self.grants.iter().copied());
+        members.merge_labels(me, self.labels.iter().copied());
         members
     }
 
@@ -88,6 +95,7 @@ impl Fleet {
         }
         self.lost_at = trust.lost_at;
         self.grants = trust.members.grants(trust.me).copied().collect();
+        self.labels = trust.members.label_grants().collect();
         self.invitations.catch_up(trust.me, &trust.members);
     }
 }
@@ -191,23 +199,46 @@ fn load(path: &Path) -> Result<Option<Fleet>, FleetFileError> {
 fn decode(bytes: &[u8]) -> Option<Fleet> {
     let (version, body) = bytes.split_first()?;
     let (mut fleet, mut rest) = postcard::take_from_bytes::<Fleet>(body).ok()?;
-    if *version == 2 {
+    if *version >= 2 {
         for invitation in &mut fleet.invitations.0 {
             (invitation.terms, rest) = postcard::take_from_bytes(rest).ok()?;
         }
     }
-    (matches!(version, 1 | 2) && rest.is_empty()).then_some(fleet)
+    if *version >= 3 {
+        for invitation in &mut fleet.invitations.0 {
+            (invitation.label, rest) = postcard::take_from_bytes(rest).ok()?;
+        }
+        (fleet.labels, rest) = postcard::take_from_bytes(rest).ok()?;
+    }
+    (matches!(version, 1..=3) && rest.is_empty()).then_some(fleet)
 }
 
 fn store(path: &Path, fleet: &Fleet) -> io::Result<()> {
-    let terms = || fleet.invitations.0.iter().map(|invitation| &invitation.terms);
-    let has_terms = terms().any(|terms| *terms != Terms::default());
-    let version = if has_terms { 2 } else { 1 };
-    let mut bytes = postcard::to_extend(fleet, vec![version]).map_err(io::Error::other)?;
-    for terms in terms().filter(|_| has_terms) {
-        bytes = postcard::to_extend(terms, bytes).map_err(io::Error::other)?;
+    private_files::replace_durably(path, &encode(fleet).map_err(io::Error::other)?)
+}
+
+fn encode(fleet: &Fleet) -> postcard::Result<Vec<u8>> {
+    let invitations = &fleet.invitations.0;
+    let version = if !fleet.labels.is_empty() || invitations.iter().any(|it| it.label.is_some()) {
+        3
+    } else if invitations.iter().any(|it| it.terms != Terms::default()) {
+        2
+    } else {
+        1
+    };
+    let mut bytes = postcard::to_extend(fleet, vec![version])?;
+    if version >= 2 {
+        for invitation in invitations {
+            bytes = postcard::to_extend(&invitation.terms, bytes)?;
+        }
     }
-    private_files::replace_durably(path, &bytes)
+    if version >= 3 {
+        for invitation in invitations {
+            bytes = postcard::to_extend(&invitation.label, bytes)?;
+        }
+        bytes = postcard::to_extend(&fleet.labels, bytes)?;
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -232,7 +263,16 @@ mod tests {
         assert_eq!(stored(&fleet), old);
         fleet.invitations.0[0].terms.member_for = Some(9);
         assert_eq!(stored(&fleet), [&[2], &old[1..], &[1, 9, 0, 0]].concat());
-        assert!(decode(&stored(&fleet)) == Some(fleet));
+        assert!(decode(&stored(&fleet)).as_ref() == Some(&fleet));
+
+        let ci = "ci".parse().unwrap();
+        fleet.invitations.0[0].label = Some(ci);
+        assert_eq!(stored(&fleet), [&[3], &old[1..], &[1, 9, 0, 0], b"\x01\x02ci\0"].concat());
+        let (founder, members) = (Identity::from_seed([0; 32]), Members::new(node(0)));
+        let grant = members.sign(&founder, node(3), Some(crate::membership::Role::Member));
+        fleet.grants.push(grant);
+        fleet.labels.push(members.sign_label(&founder, &grant, ci));
+        assert_eq!(decode(&stored(&fleet)).unwrap().members(node(0)).label(node(3)), Some(ci));
     }
 
     #[test]

@@ -23,8 +23,8 @@ use tokio::time::timeout;
 
 use crate::id::{Digest, NodeId, Token};
 use crate::identity::{Ed25519, Identity, Signer};
-use crate::membership::{Grant, Members};
-use crate::message::{Membership, Message};
+use crate::membership::{Grant, LabelGrant, Members, labelled_token};
+use crate::message::{Extension, Frame, LabelMessage, Membership, Message};
 use crate::net::{FleetSecret, HostAddr, Net, NetConfig, NetEvent, PeerAddr, TransportKind};
 use crate::node::FleetError;
 use crate::wire;
@@ -48,6 +48,12 @@ pub struct Invitation {
     pub(crate) secret: [u8; 32],
     /// Identifies the invitation at the inviter.
     pub(crate) token: Token,
+}
+
+/// What the inviter tells its guest about the fleet. All of it is verified.
+pub(crate) struct Welcome {
+    pub(crate) grants: Vec<Grant>,
+    pub(crate) labels: Vec<LabelGrant>,
 }
 
 impl fmt::Debug for Invitation {
@@ -108,7 +114,7 @@ impl Invitation {
     pub(crate) async fn redeem(
         &self,
         identity: &Identity,
-    ) -> Result<(Vec<Grant>, PeerAddr), FleetError> {
+    ) -> Result<(Welcome, PeerAddr), FleetError> {
         let (sender, events) = mpsc::channel(NET_EVENT_CAPACITY);
         // Leave out the node id, so that all addresses are dialed in parallel. With an id, the
         // transport would try them one by one.
@@ -135,13 +141,15 @@ impl Invitation {
         net: &Net,
         mut events: mpsc::Receiver<NetEvent>,
         me: NodeId,
-    ) -> Result<(Vec<Grant>, PeerAddr), FleetError> {
+    ) -> Result<(Welcome, PeerAddr), FleetError> {
         let (mut inviter_address, mut failed_addresses) = (None, BTreeSet::new());
+        let mut labels = Vec::new();
         while let Some(event) = events.recv().await {
             match event {
                 NetEvent::Up { peer, addr, .. } if peer == self.inviter => {
                     inviter_address = Some(addr);
-                    let join = Message::Membership(Membership::Join(self.token));
+                    let token = labelled_token::presented(self.token);
+                    let join = Message::Membership(Membership::Join(token));
                     let frame = wire::encode(&join)
                         .map_err(|error| FleetError::Network(error.to_string()))?;
                     // If the connection breaks, the token is sent again over the next one.
@@ -155,22 +163,19 @@ impl Invitation {
                     }
                 }
                 NetEvent::Frame { from, bytes } if from == self.inviter => {
+                    // They come before the grants.
+                    if let Ok(Frame::Extension(Extension::Labels(LabelMessage::Grants(all)))) =
+                        wire::decode_extended(&bytes)
+                    {
+                        labels = all;
+                    }
                     match (wire::decode(&bytes), inviter_address) {
                         (Ok(Message::Membership(Membership::Refused(why))), _) => {
                             return Err(why.into());
                         }
                         (Ok(Message::Membership(Membership::Grants(grants))), Some(addr)) => {
-                            // Check that signed grants lead from the founder to this node. If
-                            // verification fails, no grants are left, and so this node has no role.
-                            let mut members = Members::new(self.founder);
-                            let grants = members.check(grants, &Ed25519).unwrap_or_default();
-                            members.merge(me, grants.iter().copied());
-                            if members.access(me).is_none() {
-                                let why = "it does not give this node a role".to_owned();
-                                return Err(FleetError::Unreachable(why));
-                            }
                             let inviter = PeerAddr { addr: addr.into(), node: Some(self.inviter) };
-                            return Ok((grants, inviter));
+                            return Ok((self.verify(me, grants, labels)?, inviter));
                         }
                         _ => {}
                     }
@@ -186,6 +191,28 @@ impl Invitation {
             }
         }
         Err(FleetError::Unreachable("the network ended".to_owned()))
+    }
+
+    /// Checks that signed grants lead from the founder to this node, and that it has a label if
+    /// the invitation has one. A forgery leaves none of them.
+    fn verify(
+        &self,
+        me: NodeId,
+        grants: Vec<Grant>,
+        labels: Vec<LabelGrant>,
+    ) -> Result<Welcome, FleetError> {
+        let lacks = |what| FleetError::Unreachable(format!("it does not give this node a {what}"));
+        let mut members = Members::new(self.founder);
+        let grants = members.check(grants, &Ed25519).unwrap_or_default();
+        members.merge(me, grants.iter().copied());
+        if members.access(me).is_none() {
+            return Err(lacks("role"));
+        }
+        let labels = members.check_labels(labels, &Ed25519).unwrap_or_default();
+        if labelled_token::is_marked(self.token) && !labels.iter().any(|it| it.node == me) {
+            return Err(lacks("label"));
+        }
+        Ok(Welcome { grants, labels })
     }
 }
 

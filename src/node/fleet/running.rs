@@ -22,15 +22,17 @@ use std::time::Duration;
 pub(in crate::node) use self::network::start_network;
 pub(in crate::node) use self::upkeep::MachineList;
 use super::file::Fleet;
+use super::invitation::Welcome;
 use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::id::{NodeId, Token};
 use crate::identity::Identity;
-use crate::membership::{Admission, IssuedInvitation, Members, Role};
+use crate::membership::{Admission, IssuedInvitation, Members, Role, labelled_token};
 use crate::node::driver::Driver;
 use crate::node::peer_streams::{PeerEvents, PeerStreams};
 use crate::node::status::AbsentNode;
-use crate::node::{FleetError, Invitation, Node, random, spawn, unix_micros};
+use crate::node::{FleetError, Invitation, Node, WORKSPACES_DIR, random, spawn, unix_micros};
+use crate::request::Label;
 
 const CONNECT_POLL: Duration = Duration::from_millis(5);
 const MAX_CONNECT_POLLS: u32 = 400;
@@ -44,7 +46,21 @@ impl Node {
         uses: u32,
         lifetime: Duration,
     ) -> Result<Invitation, FleetError> {
-        self.invite_for(role, uses, lifetime, None).await
+        self.invite_for(role, uses, lifetime, None, None).await
+    }
+
+    /// Makes an invitation for members with a label. `None` if this node is no administrator.
+    pub(in crate::node) async fn invite_labelled(
+        &self,
+        label: Label,
+        uses: u32,
+        lifetime: Duration,
+        member_for: Option<Duration>,
+    ) -> Result<Option<Invitation>, FleetError> {
+        if !self.members().await?.is_administrator(self.id()) {
+            return Ok(None);
+        }
+        self.invite_for(Role::Member, uses, lifetime, member_for, Some(label)).await.map(Some)
     }
 
     /// With `member_for`, the guests are short-lived members.
@@ -54,6 +70,7 @@ impl Node {
         uses: u32,
         lifetime: Duration,
         member_for: Option<Duration>,
+        label: Option<Label>,
     ) -> Result<Invitation, FleetError> {
         let (me, now) = (self.id(), unix_micros());
         // Fail early if this node cannot have a network.
@@ -67,10 +84,12 @@ impl Node {
         // their handshakes, is used only if this call founds the fleet.
         let (token, new_secret) =
             (Token::from_bytes(random().map_err(random_failed)?), random().map_err(random_failed)?);
+        let token = if label.is_some() { labelled_token::marked(token) } else { token };
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let expires = now.saturating_add(micros(lifetime));
         let mut issued = IssuedInvitation::new(token, role, uses, expires, &members);
         issued.terms.member_for = member_for.map(micros);
+        issued.label = label;
         let add_invitation = move |stored: &mut Option<Fleet>| {
             let fleet = stored.get_or_insert_with(|| Fleet::new(me, new_secret));
             let has_room = fleet.invitations.add(issued, now);
@@ -116,13 +135,16 @@ impl Node {
         // Although it is async, `redeem` blocks while it starts and stops its temporary network.
         let redeem = move || Ok(runtime.block_on(invitation.redeem(&identity)));
         let joined = match self.run_blocking(redeem).await.map_err(FleetError::from).flatten() {
-            Ok((grants, inviter_address)) => {
+            Ok((Welcome { grants, labels }, inviter_address)) => {
+                let node = self.clone();
                 let store_fleet = move |stored: &mut Option<Fleet>| {
                     // When rejoining the same fleet, keep what is stored about it.
                     let known = stored.take().filter(|known| known.founder == founder);
                     let mut fleet = known.unwrap_or_else(|| Fleet::new(founder, secret));
                     fleet.grants.extend(grants);
+                    fleet.labels = labels;
                     let members = Arc::new(fleet.members(me));
+                    node.prepare_for_label(members.own_label(me))?;
                     *stored = Some(Fleet { secret, ..fleet });
                     Ok((members, inviter_address))
                 };
@@ -149,6 +171,19 @@ impl Node {
         .await?;
         result?;
         Ok(self.until_connected(inviter).await?)
+    }
+
+    /// Files in workspaces may have been restored from any member's answers. A node that gets a
+    /// label forgets how they were made, so that nothing that is built on them is shared. Blocks.
+    fn prepare_for_label(&self, label: Option<Label>) -> Result<(), FleetError> {
+        let is_new = label.is_some() && label != self.cassette().own_label();
+        let Some(data_dir) = self.inner.data_dir.as_ref().filter(|_| is_new) else { return Ok(()) };
+        match std::fs::remove_dir_all(data_dir.join(WORKSPACES_DIR)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(FleetError::NotRecorded(error.to_string()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Without this wait, a request right after joining would not reach the fleet.

@@ -100,14 +100,18 @@ impl Node {
             Place::Node(node) => node,
             Place::Home => self.home().await?,
         };
-        match &request.options.accept {
-            _ if node == self.id() => Ok(Some(node)),
-            _ if !may_leave => refused("this request cannot run on another node".to_owned()),
-            Some(accept) if !accept.allows(node) => {
-                refused(format!("answers of {} are not accepted", node.short()))
-            }
-            _ => Ok(Some(node)),
+        if node != self.id() && !may_leave {
+            return refused("this request cannot run on another node".to_owned());
         }
+        if node != self.id() && !self.sources_for(request).allows(node) {
+            return refused(format!("answers of {} are not accepted", node.short()));
+        }
+        Ok(Some(node))
+    }
+
+    /// The members whose evaluation of a request this node would use.
+    fn sources_for(&self, request: &Request) -> Accept {
+        self.cassette().sources(request.options.accept.as_ref().unwrap_or(&Accept::Members))
     }
 
     async fn home(&self) -> Result<NodeId, EvalError> {
@@ -149,8 +153,7 @@ impl Node {
         resolved: &Arc<Resolved>,
     ) -> Result<(Answer, Report), EvalError> {
         let (request, number) = (&resolved.request, ticket.number);
-        let (need, accept) =
-            (Need::of(request), request.options.accept.clone().unwrap_or_default());
+        let (need, accept) = (Need::of(request), self.sources_for(request));
         let (sender, mut assigned) = oneshot::channel();
         self.dispatch(|state| {
             state.dispatcher.add(number, Task::new(need.clone(), accept, only));

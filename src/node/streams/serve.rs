@@ -59,7 +59,9 @@ impl Node {
                 },
                 _ => match self.route(caller, stream, session.as_deref()).await {
                     Some(Route::Here(running)) => read(&running, caller, &op, deadline).await,
-                    Some(Route::Peer(peer, name)) if accept.allows(peer) => {
+                    Some(Route::Peer(peer, name))
+                        if self.cassette().sources(accept).allows(peer) =>
+                    {
                         Some(self.call_peer(peer, name, op.clone()).await)
                     }
                     _ => None,

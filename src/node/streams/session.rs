@@ -337,7 +337,8 @@ impl Node {
     async fn find_producer(&self, id: ContentId, accept: &Accept) -> Option<NodeId> {
         let members = self.inspect(|driver| driver.fabric.live_peers().collect::<Vec<_>>()).await;
         let ask = async |peer| (peer, self.call_peer(peer, id, Op::Metadata).await);
-        let members = members.ok()?.into_iter().filter(|peer| accept.allows(*peer));
+        let sources = self.cassette().sources(accept);
+        let members = members.ok()?.into_iter().filter(|peer| sources.allows(*peer));
         let mut responses: FuturesUnordered<_> = members.map(ask).collect();
         while let Some((peer, outcome)) = responses.next().await {
             if let Outcome::Metadata(_) = outcome {

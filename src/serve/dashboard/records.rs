@@ -7,12 +7,14 @@ use serde_json::{Value, json};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::ContentId;
+use crate::memo::refuted;
 use crate::node::Selection;
 use crate::node::activity::millis;
 use crate::record::{Record, Root, RootKind};
 
 /// Limit on the inputs of an answer that are listed.
 const MAX_INPUTS: usize = 200;
+const MAX_FLAKY: usize = 100;
 
 /// The newest commands and keys that ended differently with the same inputs.
 pub(super) async fn flaky(host: &Host) -> Result<Vec<Value>, EvalError> {
@@ -21,8 +23,25 @@ pub(super) async fn flaky(host: &Host) -> Result<Vec<Value>, EvalError> {
     let mut listed = BTreeSet::new();
     records.retain(|record| listed.insert(record.request));
     let copies = host.argument_copies();
-    let row = move |record: &Record| describe(record, copies.of(record.request));
-    host.blocking(move || records.iter().map(row).collect()).await
+    let disagreements = host.disagreements().await?;
+    host.blocking(move || {
+        let mut rows = Vec::new();
+        for it in disagreements.into_iter().take(MAX_FLAKY) {
+            let report = refuted::report(it.subject)?;
+            let id = report.id()?;
+            rows.push(json!({
+                "id": id.to_string(),
+                "kind": report.kind().as_str(),
+                "name": copies.of(id).unwrap_or(it.program),
+                "producer": it.by.to_string(),
+                "other": it.other.to_string(),
+                "at": it.at / 1_000_000,
+            }));
+        }
+        rows.extend(records.iter().map(|record| describe(record, copies.of(record.request))));
+        Ok(rows)
+    })
+    .await?
 }
 
 /// An answer that this node holds, with its inputs and its other holders.

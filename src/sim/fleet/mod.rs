@@ -14,6 +14,8 @@ mod machine;
 mod process;
 mod settings;
 mod trace;
+#[cfg(all(test, unix, feature = "cli"))]
+mod trust_tests;
 mod world;
 
 use std::collections::BTreeSet;

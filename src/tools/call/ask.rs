@@ -50,6 +50,13 @@ impl<A, T, E> Tool<A, T, E> {
         if accept == Accept::Members || self.host.tape_path().is_some() {
             return Ok(true);
         }
+        if accept.has_labels() {
+            let record = self.host.record_of(question.id).await?;
+            let record = record.filter(|record| record.answer() == reply.answer());
+            if record.is_some_and(|record| accept.lists_label(record.label())) {
+                return Ok(true);
+            }
+        }
         if origin == Origin::Computed || accept.is_own_only() {
             return Ok(accept.lists(self.host.id().await?));
         }

@@ -7,15 +7,19 @@
 //! Invariant: an invitation admits an expelled key only if the inviter knew of that expulsion when
 //! it made the invitation.
 
+pub(crate) mod labelled_token;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::labels::{LabelGrant, MAX_LABELLED};
 use super::notes::{FINAL, Kind, LATE, Note, SHORT_LIVED, end_of, is_note, prefix, seconds};
 use super::{Grant, Members, NotAdmitted, Role};
 use crate::id::{Digest, NodeId, Token};
 use crate::identity::Signer;
 use crate::limits::MAX_GRANTS;
+use crate::request::Label;
 
 /// Invitations that a node can have at a time.
 pub(crate) const MAX_INVITATIONS: usize = 64;
@@ -43,6 +47,9 @@ pub(crate) struct IssuedInvitation {
     /// Stored apart, since version 1 of the file `fleet` lacks them.
     #[serde(skip)]
     pub(crate) terms: Terms,
+    /// The label of its guests. Stored apart, since version 2 lacks it.
+    #[serde(skip)]
+    pub(crate) label: Option<Label>,
 }
 
 /// The parts of an invitation that most do not need.
@@ -62,6 +69,8 @@ pub(crate) struct Admitted {
     pub(crate) grant: Grant,
     /// To be merged before the grant.
     pub(crate) notes: Vec<Grant>,
+    /// To be merged after the grant.
+    pub(crate) label: Option<LabelGrant>,
 }
 
 impl IssuedInvitation {
@@ -73,7 +82,7 @@ impl IssuedInvitation {
         members: &Members,
     ) -> Self {
         let terms = Terms { forgives: members.expulsions().collect(), ..Terms::default() };
-        Self { token, role, uses, expires, used_by: Vec::new(), terms }
+        Self { token, role, uses, expires, used_by: Vec::new(), terms, label: None }
     }
 
     /// A name for it that is not secret.
@@ -201,10 +210,16 @@ impl Invitations {
     ) -> Result<Admitted, NotAdmitted> {
         let me = signer.node();
         self.catch_up(me, members);
-        let invitation = self.0.iter_mut().find(|invitation| invitation.token == token);
+        let invitation = self.0.iter_mut().find(|it| labelled_token::presented(it.token) == token);
         let invitation = invitation.ok_or(NotAdmitted::Unknown)?;
         invitation.redeem(guest, now)?;
         let grant = invitation.grant(signer, guest, members, now)?;
+        let label = match invitation.label {
+            // The inviter has been demoted, which ends such an invitation.
+            Some(_) if !members.is_administrator(me) => return Err(NotAdmitted::Unknown),
+            Some(_) if members.labels.len() >= MAX_LABELLED => return Err(NotAdmitted::Full),
+            label => label.map(|label| members.sign_label(signer, &grant, label)),
+        };
         let bans = members.bans.iter().filter(|_| members.is_administrator(me));
         let departures = members.departures.iter();
         let over = bans.chain(departures).filter(|note| note.is_about(guest));
@@ -213,7 +228,10 @@ impl Invitations {
         let mut with_guest = members.clone();
         with_guest.merge(me, notes.iter().copied().chain([grant]));
         // An administrator may have banned the guest, or this node.
-        with_guest.access(guest).map(|_| Admitted { grant, notes }).ok_or(NotAdmitted::NoRole)
+        with_guest
+            .access(guest)
+            .map(|_| Admitted { grant, notes, label })
+            .ok_or(NotAdmitted::NoRole)
     }
 
     /// Takes over what the fleet knows of these invitations. Ends those that were used by a node

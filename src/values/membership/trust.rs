@@ -5,6 +5,9 @@
 //! honest member may have derived it from a wrong answer of a node that was expelled later. Records
 //! do not say who produced their upstream answers. So each expulsion invalidates all derived
 //! answers that were begun before it.
+//!
+//! A node with a label trusts only records with that label, and puts it on those that it makes. So
+//! a labelled answer is made from labelled answers alone.
 
 use std::sync::Arc;
 
@@ -56,5 +59,15 @@ impl Trust {
     pub fn is_trusted(&self, record: &Record) -> bool {
         (record.producer == self.me || self.members.is_member(record.producer))
             && (record.upstream.is_empty() || record.began_at() > self.lost_at)
+            && self.has_fitting_label(record)
+    }
+
+    /// Whether the record's label is that of its producer, and of this node if it has one.
+    fn has_fitting_label(&self, record: &Record) -> bool {
+        let label = record.label();
+        let is_genuine = label.is_none()
+            || record.producer == self.me
+            || self.members.label(record.producer) == label;
+        is_genuine && self.members.own_label(self.me).is_none_or(|own| label == Some(own))
     }
 }

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ListingMessage, Message, RetractionMessage, SharingMessage};
+use super::{LabelMessage, ListingMessage, Message, RetractionMessage, SharingMessage};
 use crate::stream::protocol::StreamMessage;
 
 /// The first protocol version that has [`Extension`]s.
@@ -36,11 +36,13 @@ pub(crate) enum Extension {
     Listing(ListingMessage),
     /// A node is about to pay for an answer, or waits for one.
     Sharing(SharingMessage),
+    /// The exchange of labels, or a request for an answer with one.
+    Labels(LabelMessage),
 }
 
 impl Extension {
     /// The number of variants. A receiver skips a frame with a later one.
-    pub(crate) const KINDS: u32 = 6;
+    pub(crate) const KINDS: u32 = 7;
 
     /// The first protocol version that has this message.
     pub(crate) fn since(&self) -> u16 {
@@ -50,7 +52,7 @@ impl Extension {
             | Self::Stream(_)
             | Self::Retractions(_)
             | Self::Listing(_) => EXTENDED_PROTOCOL,
-            Self::Sharing(_) => SHARING_PROTOCOL,
+            Self::Sharing(_) | Self::Labels(_) => SHARING_PROTOCOL,
         }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::label::Label;
 use crate::id::{ContentId, NodeId, ParseIdError};
 
 /// Where the answer may come from.
@@ -32,6 +33,8 @@ pub enum Accept {
     Members,
     /// Only those of these members. An answer that was derived from other answers is recomputed,
     /// because those may have come from any member.
+    ///
+    /// To accept the members with a label, parse a text such as `own,label:ci`.
     Only(BTreeSet<NodeId>),
 }
 
@@ -47,6 +50,16 @@ impl Accept {
         *self == Self::Members || self.lists(member)
     }
 
+    /// Whether this accepts the answers with a label, by naming it.
+    pub(crate) fn lists_label(&self, label: Option<Label>) -> bool {
+        label.is_some_and(|label| self.lists(label.id()))
+    }
+
+    /// Whether this names any label.
+    pub(crate) fn has_labels(&self) -> bool {
+        matches!(self, Self::Only(ids) if ids.iter().any(|id| Label::of_id(*id).is_some()))
+    }
+
     /// Whether no answer of another node is accepted.
     #[must_use]
     pub fn is_own_only(&self) -> bool {
@@ -57,13 +70,17 @@ impl Accept {
 impl FromStr for Accept {
     type Err = ParseIdError;
 
-    /// Parses `own`, `members`, or node ids with commas between them.
+    /// Parses `members`, or a list with commas of `own`, node ids and labels such as `label:ci`.
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        match text {
-            "members" => Ok(Self::Members),
-            "own" => Ok(Self::Only(BTreeSet::new())),
-            nodes => nodes.split(',').map(str::parse).collect::<Result<_, _>>().map(Self::Only),
+        if text == "members" {
+            return Ok(Self::Members);
         }
+        let id = |word: &str| match word.strip_prefix(Label::PREFIX).map(Label::from_str) {
+            Some(Ok(label)) => Ok(label.id()),
+            _ => word.parse(),
+        };
+        let others = text.split(',').map(str::trim).filter(|word| *word != "own");
+        others.map(id).collect::<Result<_, _>>().map(Self::Only)
     }
 }
 

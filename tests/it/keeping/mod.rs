@@ -4,6 +4,7 @@
 mod keepers;
 mod repair;
 mod retractions;
+mod trust;
 
 use std::fs;
 use std::io::Write;

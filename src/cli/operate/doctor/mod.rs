@@ -4,6 +4,7 @@
 
 mod fleet;
 mod machine;
+mod trust;
 
 use std::fmt::Write;
 use std::path::Path;
@@ -13,6 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::background::LOG_FILE;
+use crate::cli::names::Names;
 use crate::cli::node_args::running_node;
 use crate::cli::overview::{self, one_line};
 use crate::cli::{DataDir, Failure, Format, exit, print_text, runtime};
@@ -49,7 +51,6 @@ struct Findings(Vec<Finding>);
 
 /// What the running node says.
 struct Running {
-    #[cfg_attr(not(feature = "gpu"), expect(dead_code, reason = "it is asked for its GPUs"))]
     node: Host,
     status: Status,
     /// This node first. Empty if the node is an older version.
@@ -92,6 +93,9 @@ async fn examine(directory: &Path) -> Findings {
         fleet::check(&mut findings, directory, config, running.as_ref());
         #[cfg(feature = "gpu")]
         machine::check_gpus(&mut findings, config, running.as_ref().map(|it| &it.node)).await;
+    }
+    if let Some(running) = &running {
+        trust::check(&mut findings, &running.node, &Names::saved(directory)).await;
     }
     for problem in summary.iter().flat_map(|summary| &summary.problems) {
         findings.add(problem.clone());

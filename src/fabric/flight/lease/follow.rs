@@ -96,7 +96,10 @@ impl Fabric {
         let is_safe = leaseholder < self.config.me
             || !flight.waiters.values().any(is_program_or_peer)
             || self.detects_circles(flight_id, leaseholder);
-        leaseholder != self.config.me && is_safe && !flight.must_compute_here()
+        leaseholder != self.config.me
+            && is_safe
+            && !flight.must_compute_here()
+            && self.is_source(&flight.accept, leaseholder)
     }
 
     /// Whether a flight relies on `circles` when it follows this node. Detection takes seconds,

@@ -164,7 +164,9 @@ impl Fabric {
         let mut awaited = self.expected_members(now);
         awaited
             .extend(self.live_peers().filter(|it| self.may_respond(now, self.liveness(now, *it))));
-        awaited.retain(|member| flight.accept.allows(*member) && !poll.refused.contains(member));
+        // Any member may have a copy of an answer with a label.
+        let may_help = |member| flight.accept.allows(member) || flight.accept.has_labels();
+        awaited.retain(|member| may_help(*member) && !poll.refused.contains(member));
         awaited
     }
 
@@ -187,7 +189,8 @@ impl Fabric {
 
     fn send_poll(&self, step: &mut Step<'_>, flight_id: FlightId, member: NodeId, ask: AskId) {
         let flight = &self.flights[&flight_id];
-        let (question, may_follow) = (flight.question_id, flight.may_be_followed());
+        let question = flight.question_id;
+        let may_follow = flight.may_be_followed() && self.is_source(&flight.accept, member);
         if self.has_sharing(member) {
             let message = SharingMessage::Poll { ask, question, may_follow };
             self.send_extension(step, member, Extension::Sharing(message));
@@ -307,7 +310,7 @@ impl Fabric {
                 // Such a flight polls the peer before it computes.
                 Compute::Idle | Compute::Claiming(_) | Compute::Following { .. } => {}
                 Compute::Polling(poll) if !poll.will_compute() => {}
-                Compute::Polling(_) if goes_first && flight.accept.allows(from) => {
+                Compute::Polling(_) if goes_first && self.is_source(&flight.accept, from) => {
                     self.poll_again(step, flight_id, from);
                 }
                 _ => return self.add_follower(step, flight_id, from, ask),

@@ -21,15 +21,23 @@ use crate::fabric::{Input, segment};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Announcement, AskId, Manifest};
 use crate::proof::Hash;
+use crate::request::Accept;
 
 /// Looks up the recorded answer to the question `id`. A read error is logged, and the peer is told
 /// that there is no answer.
-pub(super) fn answer(effects: &mut NodeEffects, peer: NodeId, ask: AskId, id: ContentId) {
+pub(super) fn answer(
+    effects: &mut NodeEffects,
+    peer: NodeId,
+    ask: AskId,
+    id: ContentId,
+    accept: Accept,
+) {
     let (cassette, signer) = (effects.cassette(), Arc::clone(&effects.signer));
     effects.threads.run_for_peer(
         move |_| Input::TooBusyToServe(peer, ask),
         move || {
-            let found = cassette.answer_for_peer(id, &*signer).unwrap_or_else(|error| {
+            let found = cassette.accepted_answer_for_peer(peer, &accept, id, &*signer);
+            let found = found.unwrap_or_else(|error| {
                 warn!(%error, id = %id.short(), "cannot serve an answer");
                 None
             });

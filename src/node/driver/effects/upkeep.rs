@@ -10,10 +10,11 @@ use tracing::warn;
 use super::NodeEffects;
 use crate::fabric::{ExtendedInput, PeerConnection};
 use crate::id::NodeId;
-use crate::membership::Members;
+use crate::membership::{LabelGrant, Members};
 use crate::message::{AskId, CheckedRetractions, ListedAnswer, Retraction};
 use crate::node::driver::Event;
 use crate::node::{spawn, spawn_blocking};
+use crate::request::Label;
 
 pub(super) fn check_retractions(
     effects: &NodeEffects,
@@ -28,6 +29,19 @@ pub(super) fn check_retractions(
     });
 }
 
+pub(super) fn check_labels(
+    effects: &NodeEffects,
+    from: NodeId,
+    grants: Vec<LabelGrant>,
+    members: Arc<Members>,
+) {
+    let verifier = Arc::clone(&effects.verifier);
+    let check = move || Some(members.check_labels(grants, &*verifier));
+    run(effects, check, move |checked| {
+        ExtendedInput::LabelsChecked(from, checked.unwrap_or(Ok(Vec::new())))
+    });
+}
+
 pub(super) fn list_answers(effects: &NodeEffects, keeper: NodeId, ask: AskId, range: Range<u64>) {
     let cassette = effects.cassette();
     let list = move || {
@@ -36,9 +50,14 @@ pub(super) fn list_answers(effects: &NodeEffects, keeper: NodeId, ask: AskId, ra
     run(effects, list, move |listing| ExtendedInput::AnswersListed(keeper, ask, listing));
 }
 
-pub(super) fn check_kept(effects: &NodeEffects, ask: AskId, answer: ListedAnswer) {
+pub(super) fn check_kept(
+    effects: &NodeEffects,
+    ask: AskId,
+    answer: ListedAnswer,
+    label: Option<Label>,
+) {
     let cassette = effects.cassette();
-    let check = move || cassette.lacks(&answer).ok();
+    let check = move || cassette.lacks(&answer, label).ok();
     run(effects, check, move |lacks| ExtendedInput::KeptChecked(ask, lacks));
 }
 

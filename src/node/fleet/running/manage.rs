@@ -29,7 +29,8 @@ impl Node {
         Ok(match call {
             FleetCall::Machines => FleetResponse::Machines(self.machines().await?),
             FleetCall::InviteShortLived { uses, lifetime, member_for } => {
-                let invitation = self.invite_for(Role::Member, uses, lifetime, Some(member_for));
+                let invitation =
+                    self.invite_for(Role::Member, uses, lifetime, Some(member_for), None);
                 FleetResponse::Invitation(invitation.await?.to_string())
             }
             FleetCall::Invitations => FleetResponse::Invitations(self.open_invitations().await?),
@@ -141,8 +142,10 @@ impl Node {
         let mut machines = self.machines().await?;
         machines.retain(|machine| machine.node != self.id());
         let node = machines::resolve(name, &machines)?;
-        let is_eligible =
-            members.access(node) == Some(Role::Member) && members.member_until(node).is_none();
+        // A promotion replaces the grant that a label rests on.
+        let is_eligible = members.access(node) == Some(Role::Member)
+            && members.member_until(node).is_none()
+            && members.label(node).is_none();
         if node == self.id() || (is_one && !is_eligible) {
             return Ok(FleetResponse::Refused(FleetRefusal::NotEligible(node)));
         }

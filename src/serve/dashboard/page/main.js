@@ -227,6 +227,7 @@ function flaky(rows) {
   return table([
     ["Ended differently with the same inputs", "name", link],
     ["On", "optional", ({ producer }) => machineName(producer)],
+    ["Unlike on", "optional", ({ other }) => (other ? machineName(other) : "")],
     ["When", "number", ({ at }) => age(at)],
   ], rows);
 }

@@ -357,7 +357,7 @@ impl Effects for NodeEffects<'_> {
         if admitted.is_ok() {
             *stored = changed;
         }
-        let grant = admitted.map(|Admitted { grant, notes }| {
+        let grant = admitted.map(|Admitted { grant, notes, .. }| {
             self.shared.admissions.push((token, peer, [&notes[..], &[grant]].concat()));
             let notes = Box::new(Input::grants_issued(self.state.me, notes).into());
             let merge = Event::TaskFinished(self.state.incarnation, Task::GrantsChecked, notes);

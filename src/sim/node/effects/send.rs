@@ -14,14 +14,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::NodeEffects;
-use crate::fabric::{ExtendedEffects, PeerConnection};
-use crate::id::NodeId;
-use crate::membership::Members;
+use crate::fabric::{ExtendedEffects, ExtendedInput, Input, PeerConnection};
+use crate::id::{ContentId, NodeId};
+use crate::membership::{LabelGrant, Members};
 use crate::message::{
     Announcement, AskId, Batch, Extension, ListedAnswer, LogItem, Message, Retraction,
 };
+use crate::request::{Accept, Label};
 use crate::sim::NodeIndex;
-use crate::sim::event::Event;
+use crate::sim::event::{Event, Task};
 use crate::sim::history::Announced;
 use crate::sim::liar::Tampered;
 use crate::sim::signatures::contains_secret;
@@ -70,12 +71,23 @@ impl ExtendedEffects for NodeEffects<'_> {
         self.accept_retractions(from, page, &members);
     }
 
+    fn check_labels(&mut self, from: NodeId, grants: Vec<LabelGrant>, members: Arc<Members>) {
+        let checked = members.check_labels(grants, &*self.shared.verifier);
+        self.finish_task(Task::LabelsChecked, ExtendedInput::LabelsChecked(from, checked));
+    }
+
+    fn look_up_accepted(&mut self, peer: NodeId, ask: AskId, id: ContentId, accept: Accept) {
+        let state = &self.state;
+        let found = state.cassette.accepted_answer_for_peer(peer, &accept, id, &state.identity);
+        self.finish_task(Task::FoundAnswer, Input::FoundAnswer(peer, ask, found.ok().flatten()));
+    }
+
     fn list_answers(&mut self, keeper: NodeId, ask: AskId, positions: Range<u64>) {
         self.list_for_keeper(keeper, ask, positions);
     }
 
-    fn check_kept(&mut self, ask: AskId, answer: ListedAnswer) {
-        self.check_if_kept(ask, &answer);
+    fn check_kept(&mut self, ask: AskId, answer: ListedAnswer, label: Option<Label>) {
+        self.check_if_kept(ask, &answer, label);
     }
 }
 

@@ -7,6 +7,7 @@ use crate::fabric::{ExtendedInput, PeerConnection};
 use crate::id::NodeId;
 use crate::membership::Members;
 use crate::message::{AskId, ListedAnswer, Retraction, RetractionMessage};
+use crate::request::Label;
 use crate::sim::event::Task;
 
 impl NodeEffects<'_> {
@@ -38,8 +39,13 @@ impl NodeEffects<'_> {
         self.finish_task(Task::AnswersListed, ExtendedInput::AnswersListed(keeper, ask, listing));
     }
 
-    pub(super) fn check_if_kept(&mut self, ask: AskId, answer: &ListedAnswer) {
-        let lacks = self.state.cassette.lacks(answer).ok();
+    pub(super) fn check_if_kept(
+        &mut self,
+        ask: AskId,
+        answer: &ListedAnswer,
+        label: Option<Label>,
+    ) {
+        let lacks = self.state.cassette.lacks(answer, label).ok();
         self.finish_task(Task::KeptChecked, ExtendedInput::KeptChecked(ask, lacks));
     }
 }

@@ -1,0 +1,76 @@
+//! Puts the node's label on its new records, and picks the answer for a peer that wants a label.
+//!
+//! The label is part of the signed record. So it covers exactly what the node made while it used
+//! only answers of that label: nothing from before, from a time in another fleet, or from an older
+//! program on the same data directory. No clocks of different machines are compared.
+
+#![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes use all of it"))]
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use smol_str::SmolStr;
+
+use super::reader::{Cassette, CassetteError};
+use crate::id::{ContentId, NodeId};
+use crate::identity::Signer;
+use crate::limits::INLINE_REPLY;
+use crate::membership::Members;
+use crate::proof::Evidence;
+use crate::record::Record;
+use crate::reply::Facts;
+use crate::request::{Accept, Label};
+
+impl Cassette {
+    /// Replaces the members in [`Self::trust`]. `now` is in microseconds since 1970.
+    pub(crate) fn set_members(&self, members: Arc<Members>, now: u64) {
+        let Some(trust) = self.trust() else { return };
+        if members.own_label(trust.me) != trust.members.own_label(trust.me) {
+            self.inner.labelled_at.store(now, Ordering::SeqCst);
+        }
+        self.set_trust(trust.with_members(members, now));
+    }
+
+    /// See [`Members::own_label`].
+    pub(crate) fn own_label(&self) -> Option<Label> {
+        self.trust().and_then(|trust| trust.members.own_label(trust.me))
+    }
+
+    /// See [`Members::sources`].
+    pub(crate) fn sources(&self, accept: &Accept) -> Accept {
+        self.trust().map_or_else(|| accept.clone(), |it| it.members.sources(it.me, accept))
+    }
+
+    /// [`Record::host`] for an evaluation of this node that ended at this time.
+    pub(crate) fn labelled_host(&self, facts: &Facts, ended_at: u64) -> SmolStr {
+        let label = self.own_label();
+        let labelled_for = ended_at.saturating_sub(self.inner.labelled_at.load(Ordering::SeqCst));
+        // One that began before the node had its label may have used any member's answers.
+        let is_covered = facts.duration <= Duration::from_micros(labelled_for);
+        Record::host_with_label(&facts.host, label.filter(|_| is_covered))
+    }
+
+    /// As [`Self::answer_for_peer`], but prefers an answer that the peer can use. Otherwise any
+    /// member could hide the answers of a label from a keeper's clients, by giving later ones.
+    pub(crate) fn accepted_answer_for_peer(
+        &self,
+        peer: NodeId,
+        accept: &Accept,
+        id: ContentId,
+        signer: &dyn Signer,
+    ) -> Result<Option<(Evidence, Vec<Bytes>)>, CassetteError> {
+        let label = self.trust().and_then(|trust| trust.members.label(peer));
+        if label.is_some() || *accept != Accept::Members {
+            let is_usable = |record: &Record| {
+                record.is_accepted(peer, accept) && (label.is_none() || record.label() == label)
+            };
+            if let Some(proven) = self.evidence_where(id, INLINE_REPLY as u64, signer, is_usable)? {
+                return Ok(Some(proven.for_peer(INLINE_REPLY as u64)));
+            }
+        }
+        // Without any answer, the peer would take this node's announcement for a false one.
+        self.answer_for_peer(id, signer)
+    }
+}

@@ -1,0 +1,313 @@
+//! Decides what the refutations that a node has heard of mean for a caller.
+//!
+//! A refutation *counts* for the callers that accept its signer's answers, and does so for good.
+//! It is *open*, and keeps new runs from being cached, until one of the two machines is expelled,
+//! it is cleared, or [`OPEN_FOR`] has passed.
+
+#![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes use it"))]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::reader::Cassette;
+use crate::id::NodeId;
+use crate::membership::{Members, Trust};
+use crate::message::{Finding, Refutation, Subject, Topic};
+use crate::request::{Accept, Label};
+
+pub(crate) const OPEN_FOR: Duration = Duration::from_hours(7 * 24);
+
+/// A refutation as a caller is told of it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Disagreement {
+    pub(crate) subject: Subject,
+    /// The node that noticed it.
+    pub(crate) by: NodeId,
+    /// The node on which the command had ended in another way. It may be the same.
+    pub(crate) other: NodeId,
+    /// In microseconds since 1970.
+    pub(crate) at: u64,
+    pub(crate) program: String,
+    pub(crate) is_open: bool,
+}
+
+impl Disagreement {
+    /// On how many subjects each node differs from another one.
+    pub(crate) fn count_by_node(all: &[Self]) -> BTreeMap<NodeId, u32> {
+        let between_two = all.iter().filter(|it| it.by != it.other);
+        let sides = between_two.flat_map(|it| [(it.by, it.subject), (it.other, it.subject)]);
+        let mut counts = BTreeMap::new();
+        for (node, _) in sides.collect::<BTreeSet<_>>() {
+            *counts.entry(node).or_default() += 1;
+        }
+        counts
+    }
+}
+
+/// What a run has shown.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Findings {
+    pub(crate) subjects: Vec<(Subject, Finding)>,
+    pub(crate) other: NodeId,
+    pub(crate) program: String,
+}
+
+/// Some of a node's refutations: all that it has of their subjects, sorted by subject.
+pub(crate) struct Refutations {
+    all: Vec<Refutation>,
+    trust: Trust,
+    /// In microseconds since 1970.
+    now: u64,
+}
+
+impl Cassette {
+    /// The refutations of these topics, or with `None` all. Reads no disk.
+    pub(crate) fn refutations(&self, topics: Option<&[Topic]>, now: u64) -> Refutations {
+        let me = self.inner.ledger.node();
+        let alone = || Trust { me, members: Members::new(me).into(), lost_at: 0 };
+        let trust = self.trust().unwrap_or_else(alone);
+        let set = self.inner.retractions.read();
+        let mut all: Vec<_> = match topics {
+            Some(topics) => {
+                let found = topics.iter().flat_map(|topic| set.between(topic.bounds()));
+                found.filter_map(Refutation::of).collect()
+            }
+            None => set.since(0).filter_map(|(_, it)| Refutation::of(&it)).collect(),
+        };
+        all.sort_unstable_by_key(|it| (it.subject, it.at, it.by));
+        Refutations { all, trust, now }
+    }
+}
+
+impl Refutations {
+    /// Those that count for a caller, in an order that is the same on all nodes.
+    pub(crate) fn counting_for(&self, accept: &Accept) -> Vec<Disagreement> {
+        let counting = self.all.iter().filter(|it| self.counts(it, accept));
+        counting.map(|it| self.describe(it)).collect()
+    }
+
+    /// The open ones that are meant for people, whether they count here or not. Newest first.
+    pub(crate) fn reported(&self) -> Vec<Disagreement> {
+        let reported = self.all.iter().filter(|it| it.finding == Finding::Reported);
+        let open = reported.filter(|it| self.is_open(it));
+        let mut open: Vec<_> = open.map(|it| self.describe(it)).collect();
+        open.sort_unstable_by_key(|it| (std::cmp::Reverse(it.at), it.subject, it.by));
+        open
+    }
+
+    /// This node's refutations for the findings of a run. They have one time, which shows that
+    /// they belong together.
+    pub(crate) fn refute(&self, findings: &Findings) -> Vec<Refutation> {
+        let Trust { me, members, .. } = &self.trust;
+        // Whatever the clocks say, they replace earlier ones and have not been cleared.
+        let earlier = findings.subjects.iter().flat_map(|(subject, _)| self.of(*subject));
+        let earlier = earlier.filter(|it| it.by == *me || it.of_anybody);
+        let at = earlier.map(|it| it.at.saturating_add(1)).fold(self.now, u64::max);
+        let refutation = |(subject, finding): &(Subject, Finding)| {
+            let plain = Refutation::new(*me, *subject, *finding, at);
+            plain.with_details(members.label(*me), findings.other, &findings.program)
+        };
+        findings.subjects.iter().map(refutation).collect()
+    }
+
+    /// What closes the refutations of these subjects, and the others of the same runs. Only an
+    /// administrator can close those of other nodes.
+    pub(crate) fn clear(&self, subjects: &[Subject]) -> Vec<Refutation> {
+        let me = self.trust.me;
+        let of_anybody = self.trust.members.is_administrator(me);
+        let named = subjects.iter().flat_map(|subject| self.of(*subject));
+        let runs: BTreeSet<_> = named.map(|it| (it.by, it.at)).collect();
+        let is_meant = |it: &&Refutation| {
+            (of_anybody || it.by == me) && runs.contains(&(it.by, it.at)) && self.is_open(it)
+        };
+        let cleared = |it: &Refutation| {
+            let mut cleared = Refutation::new(me, it.subject, Finding::Cleared, it.at);
+            cleared.of_anybody = of_anybody;
+            cleared
+        };
+        self.all.iter().filter(is_meant).map(cleared).collect()
+    }
+
+    fn counts(&self, refutation: &Refutation, accept: &Accept) -> bool {
+        let Trust { me, members, .. } = &self.trust;
+        if refutation.finding == Finding::Cleared {
+            return false;
+        }
+        let has_label = |label| refutation.has_label(label) && !refutation.has_false_label(members);
+        let is_accepted = match accept {
+            Accept::Members => true,
+            Accept::Only(ids) => {
+                refutation.by == *me
+                    || ids.contains(&refutation.by)
+                    || ids.iter().copied().filter_map(Label::of_id).any(has_label)
+            }
+        };
+        // A node whose label has ended signs without one, and still obeys itself.
+        let is_own_without_label = refutation.by == *me && members.label(*me).is_none();
+        is_own_without_label || (is_accepted && members.own_label(*me).is_none_or(has_label))
+    }
+
+    fn is_open(&self, refutation: &Refutation) -> bool {
+        let Trust { me, members, .. } = &self.trust;
+        let is_present = |node| node == *me || members.is_member(node);
+        let clears = |it: &Refutation| {
+            it.finding == Finding::Cleared
+                && it.at >= refutation.at
+                && (it.of_anybody || it.by == refutation.by)
+        };
+        // The broken machine is the other one if it has failed first.
+        let is_expelled_other = |node| refutation.is_against(node) && !is_present(node);
+        matches!(refutation.finding, Finding::Flaky | Finding::Reported)
+            && Duration::from_micros(self.now.saturating_sub(refutation.at)) < OPEN_FOR
+            && is_present(refutation.by)
+            && !self.of(refutation.subject).any(clears)
+            && !members.revoked().into_iter().any(is_expelled_other)
+    }
+
+    fn of(&self, subject: Subject) -> impl Iterator<Item = &Refutation> {
+        let first = self.all.partition_point(|it| it.subject < subject);
+        self.all[first..].iter().take_while(move |it| it.subject == subject)
+    }
+
+    fn describe(&self, refutation: &Refutation) -> Disagreement {
+        Disagreement {
+            subject: refutation.subject,
+            by: refutation.by,
+            other: refutation.other(&self.trust.members),
+            at: refutation.at,
+            program: refutation.program(),
+            is_open: self.is_open(refutation),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::ContentId;
+    use crate::identity::{Identity, Signer};
+    use crate::membership::Role;
+
+    const FOUNDER: u8 = 0;
+    const DESK: u8 = 1;
+    const LAPTOP: u8 = 2;
+    /// These two have the label `ci`.
+    const RUNNER: u8 = 3;
+    const NEXT_RUNNER: u8 = 4;
+    const WEEK: u64 = 7 * 24 * 3600 * 1_000_000;
+
+    fn key(node: u8) -> Identity {
+        Identity::from_seed([node; 32])
+    }
+
+    fn subject() -> Subject {
+        Subject::of_answer(ContentId::of(b"test"))
+    }
+
+    struct Fleet {
+        members: Members,
+        all: Vec<Refutation>,
+        now: u64,
+    }
+
+    impl Fleet {
+        fn refuted_by(node: u8) -> Self {
+            let founder = key(FOUNDER);
+            let mut members = Members::new(founder.node());
+            for node in DESK..=NEXT_RUNNER {
+                let grant = members.sign(&founder, key(node).node(), Some(Role::Member));
+                let label = members.sign_label(&founder, &grant, "ci".parse().unwrap());
+                members.merge(founder.node(), [grant]);
+                members.merge_labels(founder.node(), (node >= RUNNER).then_some(label));
+            }
+            let mut fleet = Self { members, all: Vec::new(), now: WEEK };
+            fleet.refute(node);
+            fleet
+        }
+
+        fn on(&self, node: u8) -> Refutations {
+            let members = self.members.clone().into();
+            let trust = Trust { me: key(node).node(), members, lost_at: 0 };
+            Refutations { all: self.all.clone(), trust, now: self.now }
+        }
+
+        fn refute(&mut self, node: u8) {
+            let subjects = vec![(subject(), Finding::Reported)];
+            let findings = Findings { subjects, other: key(DESK).node(), program: "make".into() };
+            self.all.extend(self.on(node).refute(&findings));
+        }
+
+        fn clear(&mut self, node: u8) {
+            self.all.extend(self.on(node).clear(&[subject()]));
+        }
+
+        fn expel(&mut self, node: u8) {
+            let grants = self.members.expel(&key(FOUNDER), key(node).node(), 0);
+            self.members.merge(key(FOUNDER).node(), grants);
+        }
+
+        /// For each refutation that counts, whether it is open.
+        fn seen(&self, node: u8, accept: &str) -> Vec<bool> {
+            let counting = self.on(node).counting_for(&accept.parse().unwrap());
+            counting.iter().map(|it| it.is_open).collect()
+        }
+    }
+
+    #[test]
+    fn a_refutation_counts_where_the_answers_of_its_signer_are_accepted() {
+        for (signer, node, accept, count) in [
+            (LAPTOP, DESK, "members", 1),
+            (LAPTOP, DESK, "own", 0),
+            (LAPTOP, LAPTOP, "own", 1),
+            (LAPTOP, DESK, &key(LAPTOP).node().to_string(), 1),
+            (LAPTOP, DESK, "label:ci", 0),
+            (LAPTOP, RUNNER, "members", 0),
+            (FOUNDER, RUNNER, "members", 0),
+            (RUNNER, NEXT_RUNNER, "members", 1),
+            (RUNNER, DESK, "label:ci", 1),
+            (RUNNER, DESK, "label:release", 0),
+        ] {
+            let fleet = Fleet::refuted_by(signer);
+            assert_eq!(fleet.seen(node, accept).len(), count, "{signer} on {node} with {accept}");
+            assert_eq!(fleet.on(node).reported().len(), 1);
+        }
+    }
+
+    #[test]
+    fn each_way_back_closes_a_refutation_and_none_revives_the_answer() {
+        let ways: [fn(&mut Fleet); 5] = [
+            |fleet| fleet.now += 1,
+            |fleet| fleet.expel(RUNNER),
+            |fleet| fleet.expel(DESK),
+            |fleet| fleet.clear(FOUNDER),
+            |fleet| fleet.clear(RUNNER),
+        ];
+        for way in ways {
+            let mut fleet = Fleet::refuted_by(RUNNER);
+            fleet.now += WEEK - 1;
+            fleet.clear(LAPTOP);
+            assert_eq!(fleet.seen(NEXT_RUNNER, "members"), [true]);
+            way(&mut fleet);
+            assert_eq!(fleet.seen(NEXT_RUNNER, "members"), [false]);
+            assert_eq!(fleet.on(LAPTOP).reported(), []);
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_can_refute_what_was_cleared() {
+        let mut fleet = Fleet::refuted_by(RUNNER);
+        fleet.clear(FOUNDER);
+        fleet.now -= 1000;
+        fleet.refute(LAPTOP);
+        assert_eq!(fleet.seen(FOUNDER, "members"), [false, true]);
+    }
+
+    #[test]
+    fn a_member_cannot_refute_under_a_label_that_it_lacks() {
+        let mut fleet = Fleet::refuted_by(LAPTOP);
+        fleet.all[0] = fleet.all[0].with_details("ci".parse().ok(), key(DESK).node(), "make");
+        assert!(fleet.seen(RUNNER, "members").is_empty());
+    }
+}

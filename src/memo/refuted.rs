@@ -1,0 +1,86 @@
+//! What refutations mean for the entries of the memo table.
+//!
+//! A refutation removes nothing, since callers differ in whose refutations count. While one is
+//! open, nothing is used. Once it is closed, it is part of the keys. So a refuted answer is never
+//! found again, whatever any clock says, and a later run starts without the earlier ones.
+
+#![cfg_attr(not(unix), expect(dead_code, reason = "only commands are refuted"))]
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::client::Host;
+use crate::error::EvalError;
+use crate::id::{ContentId, Digest, NodeId};
+use crate::message::{Subject, Topic};
+use crate::node::control::calls;
+use crate::node::refutations::Disagreement;
+use crate::request::{Class, Code, Engine, Program, Request, Terms};
+
+/// The refutations that count for a caller.
+#[derive(Debug, Default)]
+pub(crate) struct Refuted(Vec<Disagreement>);
+
+impl Host {
+    /// The refutations of these topics. A node of version 0.1.0 knows of none.
+    pub(crate) async fn refuted(&self, topics: Vec<Topic>) -> Result<Refuted, EvalError> {
+        let found = self.call_if_known(calls::refutations(topics, self.accepted())).await?;
+        Ok(Refuted(found.unwrap_or_default()))
+    }
+
+    /// Whether one of the answers with these ids is refuted.
+    pub(crate) async fn is_any_refuted(&self, ids: &[ContentId]) -> Result<bool, EvalError> {
+        let topics: Vec<_> = ids.iter().copied().map(Topic::of).collect();
+        Ok(!topics.is_empty() && !self.refuted(topics).await?.is_empty())
+    }
+
+    /// Who has made the answer that a lookup gives.
+    pub(crate) async fn producer_of(&self, id: ContentId) -> Result<Option<NodeId>, EvalError> {
+        if let Some(answer) = self.answer_on_terms(id, self.accepted(), Terms::default()).await? {
+            self.until_recorded(&answer).await?;
+        }
+        Ok(self.record_of(id).await?.map(|record| record.producer))
+    }
+
+    /// The open disagreements of the fleet, newest first.
+    pub(crate) async fn disagreements(&self) -> Result<Vec<Disagreement>, EvalError> {
+        Ok(self.call_if_known(calls::disagreements()).await?.unwrap_or_default())
+    }
+}
+
+impl Refuted {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Keeps those of these subjects.
+    pub(crate) fn among(mut self, subjects: &[Subject]) -> Self {
+        self.0.retain(|it| subjects.contains(&it.subject));
+        self
+    }
+
+    /// Those that keep a new run from being cached.
+    pub(crate) fn open(&self) -> impl Iterator<Item = &Disagreement> {
+        self.0.iter().filter(|it| it.is_open)
+    }
+
+    /// The key that takes the place of `key`. While a refutation is open, nothing may be used or
+    /// recorded, and this is still the key of the entries that it contradicts.
+    pub(crate) fn renew(&self, key: Digest) -> Digest {
+        // One run may have refuted several states, of which not all apply to each caller.
+        let runs: BTreeSet<_> =
+            self.0.iter().filter(|it| !it.is_open).map(|it| (it.at, it.by)).collect();
+        runs.into_iter().fold(key, |key, (at, by)| {
+            Digest::of(&[key.as_bytes(), by.as_bytes(), &at.to_le_bytes()[..]].concat())
+        })
+    }
+}
+
+/// The question whose answer is the output of the run that has refuted a subject.
+pub(crate) fn report(subject: Subject) -> Result<Request, EvalError> {
+    let key = Bytes::copy_from_slice(subject.id().as_bytes());
+    let code = Code::Opaque { key, kind: "command-refuted".parse()?, version: 0 };
+    let program = Program { engine: Engine::Tool, abi: 1, code, entry: String::new() };
+    Ok(Request::new(program).class(Class::Observed))
+}

@@ -1,0 +1,162 @@
+//! The control calls about refutations and labels, and how a node answers them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::records::ledger_error;
+use super::{FleetError, Node};
+use crate::cassette::Lookup;
+use crate::cassette::refutations::{Disagreement, Findings, Refutations};
+use crate::error::EvalError;
+use crate::id::{ContentId, Digest};
+use crate::message::{Refutation, Subject, Topic};
+use crate::record::Record;
+use crate::request::{Accept, Label};
+
+/// Without an `Accept`, the node's own holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TrustCall {
+    /// The refutations of these topics that count for the caller.
+    Refutations(Vec<Topic>, Option<Accept>),
+    /// The open refutations that are meant for people.
+    Reported,
+    Refute(Findings),
+    /// Closes the refutations of these subjects, as far as this node may.
+    Clear(Vec<Subject>),
+    /// The record that a lookup would use, if this node has one.
+    AcceptedRecord(ContentId, Option<Accept>),
+    /// Makes an invitation with a label.
+    Invite {
+        label: Label,
+        uses: u32,
+        lifetime: Duration,
+        member_for: Option<Duration>,
+    },
+    /// The labels of this node and of its invitations.
+    Labels,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TrustResponse {
+    Disagreements(Vec<Disagreement>),
+    Signed,
+    Record(Option<Box<Record>>),
+    /// `None` if this node is no administrator.
+    Invitation(Option<String>),
+    Labels(OwnLabels),
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OwnLabels {
+    pub(crate) of_node: Option<Label>,
+    /// Whether other nodes believe `of_node`.
+    pub(crate) is_in_force: bool,
+    /// By the id of the invitation.
+    pub(crate) of_invitations: BTreeMap<Digest, Label>,
+}
+
+impl Node {
+    pub(super) async fn trust_call(&self, call: TrustCall) -> Result<TrustResponse, FleetError> {
+        let or_default = |accept: Option<_>| accept.unwrap_or_else(|| self.inner.accept.clone());
+        let node = self.clone();
+        Ok(match call {
+            TrustCall::Refutations(topics, accept) => {
+                TrustResponse::Disagreements(self.refutations(&topics, &or_default(accept)))
+            }
+            TrustCall::Reported => TrustResponse::Disagreements(self.disagreements().await?),
+            TrustCall::Refute(findings) => {
+                self.sign(move |known| known.refute(&findings)).await?;
+                TrustResponse::Signed
+            }
+            TrustCall::Clear(subjects) => {
+                self.sign(move |known| known.clear(&subjects)).await?;
+                TrustResponse::Signed
+            }
+            TrustCall::AcceptedRecord(id, accept) => {
+                let record = self.accepted_record(id, or_default(accept)).await?;
+                TrustResponse::Record(record.map(Box::new))
+            }
+            #[cfg(feature = "net")]
+            TrustCall::Invite { label, uses, lifetime, member_for } => {
+                let invitation = self.invite_labelled(label, uses, lifetime, member_for).await?;
+                TrustResponse::Invitation(invitation.map(|it| it.to_string()))
+            }
+            #[cfg(not(feature = "net"))]
+            TrustCall::Invite { .. } => return Err(FleetError::NoNetwork),
+            TrustCall::Labels => {
+                TrustResponse::Labels(self.run_blocking(move || Ok(node.own_labels())).await?)
+            }
+        })
+    }
+
+    pub(super) fn refutations(&self, topics: &[Topic], accept: &Accept) -> Vec<Disagreement> {
+        self.cassette().refutations(Some(topics), self.unix_micros()).counting_for(accept)
+    }
+
+    /// See [`Refutations::reported`].
+    pub(super) async fn disagreements(&self) -> Result<Vec<Disagreement>, EvalError> {
+        let (cassette, now) = (self.cassette().clone(), self.unix_micros());
+        self.run_blocking(move || Ok(cassette.refutations(None, now).reported())).await
+    }
+
+    /// Signs, stores and spreads the statements that `decide` returns. Those of a reader stay here,
+    /// like all its retractions.
+    async fn sign(
+        &self,
+        decide: impl FnOnce(&Refutations) -> Vec<Refutation> + Send + 'static,
+    ) -> Result<(), EvalError> {
+        let (node, now) = (self.clone(), self.unix_micros());
+        let sign = move || {
+            let new = decide(&node.cassette().refutations(None, now));
+            let signed = new.iter().map(|it| it.sign(&node.inner.identity)).collect();
+            Ok(node.cassette().store_retractions(signed))
+        };
+        let (stored, saved) = self.run_blocking(sign).await?;
+        self.spread(stored).await?;
+        saved.map_err(ledger_error)
+    }
+
+    /// Without an accepted record, this is the one that the node prefers.
+    async fn accepted_record(
+        &self,
+        id: ContentId,
+        accept: Accept,
+    ) -> Result<Option<Record>, EvalError> {
+        let (cassette, me) = (self.cassette().clone(), self.id());
+        self.run_blocking(move || {
+            let mut found = cassette.lookup_filtered(id, |it| it.is_accepted(me, &accept));
+            if accept != Accept::Members && matches!(found, Ok(Lookup::Miss(_))) {
+                found = cassette.lookup(id);
+            }
+            Ok(match found.map_err(ledger_error)? {
+                Lookup::Hit(held) => Some(held.record().clone()),
+                Lookup::Miss(_) => None,
+            })
+        })
+        .await
+    }
+
+    /// Gives a label to a member that this node has invited. Simulated nodes use no invitations.
+    #[cfg(all(test, unix, feature = "cli", feature = "sim"))]
+    pub(crate) async fn give_label(&self, member: crate::id::NodeId, label: Label) {
+        let members = self.cassette().trust().unwrap().members;
+        let grant = members.current_grant(self.id(), member, crate::membership::Role::Member);
+        let signed = members.sign_label(&self.inner.identity, grant.unwrap(), label);
+        let input = crate::fabric::ExtendedInput::LabelsChecked(self.id(), Ok(vec![signed]));
+        self.tell_fabric(input).await.unwrap();
+    }
+
+    /// Blocks while the file `fleet` is written.
+    fn own_labels(&self) -> OwnLabels {
+        let trust = self.cassette().trust();
+        let fleet = self.inner.fleet.read();
+        let invitations = fleet.iter().flat_map(|fleet| &fleet.invitations.0);
+        OwnLabels {
+            of_node: self.cassette().own_label(),
+            is_in_force: trust.is_some_and(|it| it.members.label(it.me).is_some()),
+            of_invitations: invitations.filter_map(|it| Some((it.id(), it.label?))).collect(),
+        }
+    }
+}

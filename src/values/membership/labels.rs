@@ -1,0 +1,224 @@
+//! Which member has which label.
+//!
+//! An administrator gives a label to the guest of its invitation, in a [`LabelGrant`]. That is in
+//! force while its signer is an administrator, and the guest is a member by the grant of that
+//! invitation. So it ends with a short-lived member's time, and with an expulsion.
+//!
+//! Invariant: a node keeps its own label when that is no longer in force. Otherwise it would begin
+//! to use the answers of all members, and nobody would notice.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ForgedGrant, Grant, Members, Role};
+use crate::id::{Digest, NodeId};
+use crate::identity::{Signature, Signer, Verifier};
+use crate::request::{Accept, Label};
+
+/// The most members with a label. Their grants fit into one frame.
+pub(crate) const MAX_LABELLED: usize = 7000;
+/// Domain separation prefix of the bytes that are signed.
+const CONTEXT: &[u8] = b"evalmesh 2026-12-29 label v1\0";
+
+/// An administrator's signed statement that a member has a label.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LabelGrant {
+    by: NodeId,
+    pub(crate) node: NodeId,
+    label: Label,
+    /// The version of the signer's [`Grant`] for the node.
+    grant_version: u32,
+    /// A node has one label: that with the highest number.
+    number: u32,
+    signature: Signature,
+}
+
+impl LabelGrant {
+    fn signed_bytes(&self, founder: NodeId) -> Vec<u8> {
+        let numbers = [self.grant_version, self.number].map(u32::to_le_bytes);
+        let ids = [founder, self.by, self.node].map(|id| *id.as_bytes());
+        [CONTEXT, ids.as_flattened(), self.label.as_bytes(), numbers.as_flattened()].concat()
+    }
+
+    fn precedence(&self) -> impl Ord + use<> {
+        (self.number, self.by, self.label)
+    }
+}
+
+impl Members {
+    /// The label of a member, if it has one that is in force.
+    pub(crate) fn label(&self, node: NodeId) -> Option<Label> {
+        self.labels.get(&node).filter(|grant| self.is_in_force(grant)).map(|grant| grant.label)
+    }
+
+    /// The label that restricts the node `me`, whether it is in force or not.
+    pub(crate) fn own_label(&self, me: NodeId) -> Option<Label> {
+        self.labels.get(&me).map(|grant| grant.label)
+    }
+
+    /// Whether the node `me` would use what `peer` computes now, for a caller with this `accept`.
+    pub(crate) fn is_source(&self, me: NodeId, accept: &Accept, peer: NodeId) -> bool {
+        let label = self.label(peer);
+        (accept.allows(peer) || accept.lists_label(label))
+            && self.own_label(me).is_none_or(|own| label == Some(own))
+    }
+
+    /// The members for which [`Self::is_source`] holds, without reference to labels.
+    pub(crate) fn sources(&self, me: NodeId, accept: &Accept) -> Accept {
+        if self.own_label(me).is_none() && !accept.has_labels() {
+            return accept.clone();
+        }
+        let all = self.admissions.keys().copied();
+        let sources: BTreeSet<_> = all.filter(|node| self.is_source(me, accept, *node)).collect();
+        Accept::Only(sources)
+    }
+
+    /// All grants of labels that this node has.
+    pub(crate) fn label_grants(&self) -> impl Iterator<Item = LabelGrant> {
+        self.labels.values().copied()
+    }
+
+    /// A hash of the labels that are in force; 0 if there are none.
+    pub(crate) fn label_digest(&self) -> u64 {
+        self.label_digest
+    }
+
+    /// Gives a label to the node that the signer admits with `grant`.
+    pub(crate) fn sign_label(
+        &self,
+        signer: &dyn Signer,
+        grant: &Grant,
+        label: Label,
+    ) -> LabelGrant {
+        let unsigned = LabelGrant {
+            by: signer.node(),
+            node: grant.node,
+            label,
+            grant_version: grant.version,
+            number: self.labels.get(&grant.node).map_or(0, |known| known.number.saturating_add(1)),
+            signature: Signature::from_bytes([0; 64]),
+        };
+        LabelGrant { signature: signer.sign(&unsigned.signed_bytes(self.founder)), ..unsigned }
+    }
+
+    /// As [`Self::check`], for labels.
+    pub(crate) fn check_labels(
+        &self,
+        mut grants: Vec<LabelGrant>,
+        verifier: &dyn Verifier,
+    ) -> Result<Vec<LabelGrant>, ForgedGrant> {
+        grants.retain(|grant| self.is_new_label(grant));
+        let is_signed =
+            |it: &LabelGrant| verifier.verify(it.by, &it.signed_bytes(self.founder), &it.signature);
+        if grants.iter().all(is_signed) { Ok(grants) } else { Err(ForgedGrant) }
+    }
+
+    /// Adds labels that the caller has verified. Returns whether any was new.
+    pub(crate) fn merge_labels(
+        &mut self,
+        me: NodeId,
+        grants: impl IntoIterator<Item = LabelGrant>,
+    ) -> bool {
+        let mut has_changed = false;
+        for grant in grants {
+            let is_first_own = grant.node == me && !self.labels.contains_key(&me);
+            if is_first_own || self.is_new_label(&grant) {
+                self.labels.insert(grant.node, grant);
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.review_labels(me);
+        }
+        has_changed
+    }
+
+    /// Drops the labels of others that are no longer in force, and updates the digest.
+    pub(super) fn review_labels(&mut self, me: NodeId) {
+        let mut labels = std::mem::take(&mut self.labels);
+        labels.retain(|node, grant| *node == me || self.is_in_force(grant));
+        let in_force = labels.values().filter(|grant| self.is_in_force(grant));
+        let hashes = in_force.map(|it| Digest::of(&it.signed_bytes(self.founder)).fingerprint());
+        self.label_digest = hashes.fold(0, |digest, hash| digest ^ hash);
+        self.labels = labels;
+    }
+
+    fn is_new_label(&self, grant: &LabelGrant) -> bool {
+        let known = self.labels.get(&grant.node).filter(|known| self.is_in_force(known));
+        self.is_in_force(grant) && known.is_none_or(|it| grant.precedence() > it.precedence())
+    }
+
+    fn is_in_force(&self, label: &LabelGrant) -> bool {
+        let grant = self.current_grant(label.by, label.node, Role::Member);
+        self.is_administrator(label.by)
+            && self.is_member(label.node)
+            && grant.is_some_and(|grant| grant.version == label.grant_version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::{Ed25519, Identity};
+
+    /// The founder has invited `member`, which has invited `runner` and signed a label for it.
+    struct Fleet {
+        founder: Identity,
+        member: Identity,
+        runner: NodeId,
+        members: Members,
+        label: LabelGrant,
+    }
+
+    fn fleet(is_administrator: bool) -> Fleet {
+        let [founder, member, runner] = [1, 2, 3].map(|seed| Identity::from_seed([seed; 32]));
+        let (me, runner) = (founder.node(), runner.node());
+        let mut members = Members::new(me);
+        let grant = members.sign(&member, runner, Some(Role::Member));
+        members.merge(me, [members.sign(&founder, member.node(), Some(Role::Member)), grant]);
+        if is_administrator {
+            members.merge(me, members.promote(&founder, member.node()));
+        }
+        let label = members.sign_label(&member, &grant, "ci".parse().unwrap());
+        Fleet { founder, member, runner, members, label }
+    }
+
+    #[test]
+    fn only_an_administrator_gives_a_label() {
+        for is_administrator in [false, true] {
+            let Fleet { founder, runner, mut members, label, .. } = fleet(is_administrator);
+            let checked = members.check_labels(vec![label], &Ed25519).unwrap();
+            members.merge_labels(founder.node(), checked);
+            assert_eq!(members.label(runner).is_some(), is_administrator);
+        }
+    }
+
+    #[test]
+    fn a_changed_label_is_a_forgery() {
+        let Fleet { members, label, .. } = fleet(true);
+        let changed = LabelGrant { label: "release".parse().unwrap(), ..label };
+        assert_eq!(members.check_labels(vec![changed], &Ed25519), Err(ForgedGrant));
+    }
+
+    #[test]
+    fn a_label_does_not_return_with_an_expelled_member() {
+        let Fleet { founder, member, runner, mut members, label } = fleet(true);
+        let me = founder.node();
+        assert!(members.merge_labels(me, [label]));
+        for role in [None, Some(Role::Member)] {
+            members.merge(me, [members.sign(&member, runner, role)]);
+        }
+        assert!(members.is_member(runner) && !members.merge_labels(me, [label]));
+        assert_eq!((members.label(runner), members.label_digest()), (None, 0));
+    }
+
+    #[test]
+    fn a_node_whose_label_has_ended_still_uses_no_other_member() {
+        let Fleet { founder, member, runner, mut members, label } = fleet(true);
+        members.merge_labels(runner, [label]);
+        members.merge(runner, members.demote(&founder, member.node()));
+        assert_eq!(members.label(runner), None);
+        assert!(!members.is_source(runner, &Accept::Members, founder.node()));
+    }
+}

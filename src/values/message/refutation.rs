@@ -1,0 +1,188 @@
+//! Refutations: signed statements that a command has ended differently with the same inputs.
+//!
+//! A refutation is a [`Retraction`] of an id that no question has, with a statement in place of the
+//! answer. So it is signed, stored and spread like all retractions, also by nodes that do not know
+//! what it means. `docs/internals/protocol.md` has the layout.
+
+#![cfg_attr(
+    not(all(unix, feature = "cli")),
+    expect(dead_code, reason = "only commands are refuted")
+)]
+
+use serde::{Deserialize, Serialize};
+
+use super::retraction::Retraction;
+use crate::id::{ContentId, Digest, NodeId};
+use crate::identity::Signer;
+use crate::membership::Members;
+use crate::request::Label;
+
+const MAGIC: [u8; 5] = *b"\0ref:";
+
+/// What one lookup asks about: a command with its variables, or one answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Topic([u8; 16]);
+
+impl Topic {
+    /// A hash, because all nodes learn it, and an id would let them fetch the answer.
+    pub(crate) fn of(id: ContentId) -> Self {
+        Self(padded(&blake3::derive_key("evalmesh 2026-12-29 refuted v1", id.as_bytes())))
+    }
+
+    /// The first and the last id of its subjects.
+    pub(crate) fn bounds(self) -> [ContentId; 2] {
+        [0, 0xff].map(|byte| Subject { topic: self, state: [byte; 16] }.id())
+    }
+}
+
+/// What is refuted: a command in one state of its inputs, or one answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Subject {
+    topic: Topic,
+    state: [u8; 16],
+}
+
+impl Subject {
+    pub(crate) fn in_state(topic: Topic, state: Digest) -> Self {
+        let hash = Digest::of(&[&topic.0[..], state.as_bytes()].concat());
+        Self { topic, state: padded(hash.as_bytes()) }
+    }
+
+    pub(crate) fn of_answer(id: ContentId) -> Self {
+        Self { topic: Topic::of(id), state: [0; 16] }
+    }
+
+    pub(crate) fn id(self) -> ContentId {
+        ContentId::from_bytes(padded([self.topic.0, self.state].as_flattened()))
+    }
+}
+
+/// What a refutation says of its subject. The numbers are part of the protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Finding {
+    /// Its answers so far must not be used. A new run may be cached.
+    Outdated = 1,
+    /// Nor is a new run cached, for some time.
+    Flaky = 2,
+    /// As `Flaky`, and listed for people. Of the subjects of one run, one is reported.
+    Reported = 3,
+    /// New runs may be cached again, despite the refutations up to this time.
+    Cleared = 4,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Refutation {
+    pub(crate) by: NodeId,
+    pub(crate) subject: Subject,
+    pub(crate) finding: Finding,
+    /// In microseconds since 1970.
+    pub(crate) at: u64,
+    /// For `Cleared`: whether that holds for the refutations of all, and not only the signer's.
+    pub(crate) of_anybody: bool,
+    /// A hash of the signer's label, or zeros. The fleet forgets the label of a short-lived member,
+    /// and that must not revive what it has refuted.
+    label: [u8; 6],
+    /// The start of the id of the node on which the command ended in the other way.
+    other: [u8; 8],
+    /// The start of the name of the command's program.
+    program: [u8; 12],
+}
+
+impl Refutation {
+    pub(crate) fn new(by: NodeId, subject: Subject, finding: Finding, at: u64) -> Self {
+        let (label, other, program) = Default::default();
+        Self { by, subject, finding, at, of_anybody: false, label, other, program }
+    }
+
+    pub(crate) fn with_details(self, label: Option<Label>, other: NodeId, program: &str) -> Self {
+        let program = &program[..program.floor_char_boundary(self.program.len())];
+        Self {
+            label: hash(label),
+            other: padded(other.as_bytes()),
+            program: padded(program.as_bytes()),
+            ..self
+        }
+    }
+
+    pub(crate) fn sign(&self, signer: &dyn Signer) -> Retraction {
+        let parts = [&MAGIC[..], &[self.finding as u8], &self.label, &self.other, &self.program];
+        let statement = Digest::from_bytes(padded(&parts.concat()));
+        Retraction::sign(signer, (self.subject.id(), statement), self.at, self.of_anybody)
+    }
+
+    /// `None` for an ordinary retraction, and for an unknown finding.
+    pub(crate) fn of(retraction: &Retraction) -> Option<Self> {
+        use Finding::*;
+        let (number, rest) = retraction.answer.as_bytes().strip_prefix(&MAGIC)?.split_first()?;
+        let (label, rest) = rest.split_first_chunk()?;
+        let (other, program) = rest.split_first_chunk()?;
+        let (topic, state) = retraction.id.as_bytes().split_first_chunk()?;
+        let findings = [Outdated, Flaky, Reported, Cleared];
+        Some(Self {
+            by: retraction.by,
+            subject: Subject { topic: Topic(*topic), state: padded(state) },
+            finding: findings.into_iter().find(|finding| *finding as u8 == *number)?,
+            at: retraction.until,
+            of_anybody: retraction.of_anybody,
+            label: *label,
+            other: *other,
+            program: padded(program),
+        })
+    }
+
+    pub(crate) fn has_label(&self, label: Label) -> bool {
+        self.label == hash(Some(label))
+    }
+
+    /// Whether its signer is a member that lacks the label that it claims.
+    pub(crate) fn has_false_label(&self, members: &Members) -> bool {
+        members.is_member(self.by)
+            && self.label != hash(None)
+            && self.label != hash(members.label(self.by))
+    }
+
+    /// Whether the command ended in the other way on this node.
+    pub(crate) fn is_against(&self, node: NodeId) -> bool {
+        node.as_bytes().starts_with(&self.other)
+    }
+
+    /// That node. Of a former member's id, only the start is known.
+    pub(crate) fn other(&self, members: &Members) -> NodeId {
+        let mut known = members.admissions().map(|(node, _)| node);
+        let found = known.find(|node| self.is_against(*node));
+        found.unwrap_or_else(|| NodeId::from_bytes(padded(&self.other)))
+    }
+
+    pub(crate) fn program(&self) -> String {
+        String::from_utf8_lossy(&self.program).trim_end_matches('\0').to_owned()
+    }
+}
+
+fn hash(label: Option<Label>) -> [u8; 6] {
+    label.map_or([0; 6], |label| padded(Digest::of(label.as_bytes()).as_bytes()))
+}
+
+/// The first `N` bytes, filled up with zeros.
+fn padded<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    std::array::from_fn(|index| bytes.get(index).copied().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::Identity;
+
+    #[test]
+    fn a_refutation_has_the_documented_layout() {
+        let key = Identity::from_seed([1; 32]);
+        let subject = Subject::in_state(Topic([7; 16]), Digest::of(b"state"));
+        let refutation = Refutation::new(key.node(), subject, Finding::Reported, 5);
+        let other = NodeId::from_bytes([b'o'; 32]);
+        let refutation = refutation.with_details(None, other, "a-long-nameä");
+        let signed = refutation.sign(&key);
+        assert_eq!(signed.answer.as_bytes(), b"\0ref:\x03\0\0\0\0\0\0ooooooooa-long-name\0");
+        assert!(signed.id.as_bytes().starts_with(&[7; 16]));
+        assert_eq!(Refutation::of(&signed), Some(refutation));
+        assert_eq!(Refutation::of(&Retraction { answer: Retraction::NO_ANSWER, ..signed }), None);
+    }
+}

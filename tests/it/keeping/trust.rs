@@ -1,0 +1,238 @@
+//! Refutations and labels. The test of each project ends as a file says that is no input, as bad
+//! memory or a poisoned toolchain would be none.
+
+use super::*;
+
+const TEST: [&str; 2] = ["sh", "test.sh"];
+const CI: [&str; 4] = ["--label", "ci", "--member-for", "1d"];
+
+/// How a subcommand ended.
+#[derive(Debug)]
+struct Ended {
+    out: String,
+    told: String,
+    code: i32,
+}
+
+impl Ended {
+    fn is_hit(&self) -> bool {
+        self.told.contains("same inputs")
+    }
+
+    fn is_cached(&self) -> bool {
+        self.told.trim_end().ends_with(", cached")
+    }
+}
+
+impl Machine {
+    /// Makes the test run these commands of the shell.
+    fn behaves(&self, commands: &str) -> &Self {
+        let evalmesh = env!("CARGO_BIN_EXE_evalmesh");
+        for (name, text) in [
+            ("evalmesh.toml", "ignore = ['state']"),
+            ("test.sh", ". ./state"),
+            ("suite.sh", &format!("'{evalmesh}' run sh test.sh || exit")),
+            ("state", commands),
+        ] {
+            fs::write(self.path(&format!("project/{name}")), text).expect("written");
+        }
+        self
+    }
+
+    fn attempt(&self, options: &[&str], line: &[&str]) -> Ended {
+        let mut command = self.home.command(&[options, line].concat());
+        let output = command.current_dir(self.path("project")).output().expect("it runs");
+        let (out, told, code) = crate::everyday::ended(&output);
+        Ended { out, told, code }
+    }
+
+    fn test(&self, options: &[&str]) -> Ended {
+        self.attempt(&[&["run", "-v"], options].concat(), &TEST)
+    }
+
+    fn is_green(&self, options: &[&str]) -> bool {
+        self.attempt(&[&["ran"], options].concat(), &TEST).code == 0
+    }
+
+    fn wait_for_hit(&self, line: &[&str], output: &str) {
+        wait_for(output, || self.attempt(&["run", "--cached-only"], line).out == output);
+    }
+
+    /// The ids that `flaky` lists, once there are so many.
+    fn wait_for_flaky(&self, count: usize) -> Vec<String> {
+        let ids = || -> Vec<_> {
+            let listed = self.ok(&["flaky"]).0;
+            listed.split_whitespace().filter(|it| it.len() == 64).map(str::to_owned).collect()
+        };
+        wait_for("the list of flaky commands", || ids().len() == count);
+        ids()
+    }
+}
+
+#[test]
+fn a_refuted_pass_is_gone_everywhere_until_an_administrator_lets_a_new_one_be_cached() {
+    let [founder, desk, broken] = office(["", "name = 'desk'", "name = 'broken'"]);
+    assert!(desk.behaves("echo old").test(&[]).is_cached());
+    for machine in [&founder, &broken] {
+        machine.behaves("echo new").wait_for_hit(&TEST, "old\n");
+    }
+    broken.behaves("kill -SEGV $$");
+    let mut verify = broken.home.command(&["run", "--verify", "100", "sh", "test.sh"]);
+    let crashed = verify.current_dir(broken.path("project")).output().expect("it runs");
+    assert!(String::from_utf8_lossy(&crashed.stderr).contains("ended differently"), "{crashed:?}");
+
+    let ids = founder.wait_for_flaky(1);
+    assert_eq!(desk.wait_for_flaky(1), ids);
+    broken.stop();
+    desk.stop();
+    desk.start(&[&founder]);
+    for machine in [&founder, &desk] {
+        let listed = machine.ok(&["flaky"]).0;
+        assert!(listed.contains("(broken), unlike on") && listed.contains("(desk)"), "{listed}");
+        let ended = machine.behaves("echo new").test(&[]);
+        assert!(ended.out == "new\n" && !ended.is_cached() && !machine.is_green(&[]), "{ended:?}");
+    }
+    assert!(desk.is_green(&["--accept", "own"]), "the broken machine is not accepted");
+
+    assert_ne!(desk.test(&["--forget"]).code, 0);
+    founder.ok(&["forget", &ids[0]]);
+    desk.wait_for_flaky(0);
+    assert!(!desk.is_green(&[]) && desk.test(&[]).is_cached());
+    founder.wait_for_hit(&TEST, "new\n");
+}
+
+#[test]
+fn a_readers_refutation_stays_on_its_machine() {
+    let (founder, reader) = (Machine::new(""), Machine::new(""));
+    reader.join(&founder, &["--reader"]);
+    assert!(founder.behaves("echo ok").test(&[]).is_cached());
+    reader.behaves("exit 1").wait_for_hit(&TEST, "ok\n");
+    assert_eq!(reader.test(&["--verify", "100"]).code, 1);
+    reader.stop();
+    reader.start(&[&founder]);
+    assert!(!reader.is_green(&[]) && !reader.test(&[]).is_hit());
+    assert!(founder.test(&[]).is_hit() && founder.ok(&["flaky"]).0.is_empty());
+}
+
+#[test]
+fn a_refuted_part_takes_the_commands_around_it_along() {
+    let machine = Machine::new("");
+    let [one, other] = ["one", "other"].map(|name| ["sh", "suite.sh", name]);
+    assert!(machine.behaves("true").attempt(&["run", "-v"], &one).is_cached());
+    assert_eq!(machine.behaves("exit 1").attempt(&["run", "--fresh"], &other).code, 1);
+    assert_eq!(machine.attempt(&["ran"], &one).code, 1);
+    let ended = machine.attempt(&["run", "-v"], &one);
+    assert!(ended.code == 1 && ended.told.contains("one of its parts"), "{ended:?}");
+}
+
+#[test]
+fn a_pass_is_not_replayed_where_the_command_failed_while_its_holder_was_away() {
+    let [founder, laptop] = office(["", ""]);
+    assert!(laptop.behaves("true").test(&[]).is_cached());
+    // This fetches the lists of inputs, and no answer.
+    wait_for("the lists", || {
+        founder.behaves("exit 1").test(&["--cached-only", "--accept", "own"]);
+        founder.records().iter().any(|record| record["kind"] == "input-list")
+    });
+    laptop.stop();
+    assert_eq!(founder.test(&[]).code, 1);
+    laptop.start(&[&founder]);
+    founder.wait_for_peers(1);
+    assert!(!founder.is_green(&[]));
+    assert_eq!(founder.test(&[]).code, 1);
+    laptop.wait_for_flaky(1);
+}
+
+#[test]
+fn files_that_differ_are_named_and_refute_nothing() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("echo 1 > stamp; echo > same").test(&[]).is_cached());
+    machine.behaves("echo 2 > stamp; echo > same");
+    let told = machine.attempt(&["run", "--verify", "100"], &TEST).told;
+    assert_eq!(told, "evalmesh: files differ from those of the cached run: stamp\n");
+    assert!(machine.test(&[]).is_hit() && machine.ok(&["flaky"]).0.is_empty());
+}
+
+#[test]
+fn doctor_and_a_metric_point_to_a_broken_machine_and_its_expulsion_is_a_way_back() {
+    let [founder, broken] = office(["", "name = 'broken'"]);
+    let lines = ["a", "b", "c"].map(|name| ["sh", "test.sh", name]);
+    for line in &lines {
+        founder.behaves("echo ok").attempt(&["run"], line);
+        broken.behaves("exit 1").wait_for_hit(line, "ok\n");
+        broken.attempt(&["run", "--verify", "100"], line);
+    }
+    founder.wait_for_flaky(3);
+    let found = founder.attempt(&["doctor"], &[]).out;
+    assert!(found.contains("(broken) disagrees with other machines on 3 commands"), "{found}");
+    let metrics = founder.ok(&["metrics"]).0;
+    let series = format!("evalmesh_disagreements{{member={}}} 3", broken.status()["node"]);
+    assert!(metrics.contains(&series), "{series} in {metrics}");
+    founder.ok(&["peers", "expel", "broken"]);
+    assert!(founder.attempt(&["run", "-v"], &lines[0]).is_cached());
+}
+
+#[test]
+fn main_hits_its_own_answer_whatever_a_member_without_its_label_does() {
+    let [keeper, rogue] = office(["keep = true", ""]);
+    let [suite, other_suite] = ["one", "other"].map(|name| ["sh", "suite.sh", name]);
+    let poison = |text: &str| {
+        rogue.behaves(&format!("echo {text}")).attempt(&["run", "--fresh"], &suite);
+        keeper.behaves("exit 9").wait_for_hit(&suite, &format!("{text}\n"));
+    };
+    let runner = |commands| {
+        let runner = Machine::new("accept = 'members'");
+        runner.behaves(commands).join(&keeper, &CI);
+        runner
+    };
+
+    poison("before");
+    let first = runner("echo right");
+    let ended = first.attempt(&["run", "-v"], &suite);
+    assert!(ended.out == "right\n" && ended.is_cached(), "{ended:?}");
+    first.stop();
+
+    poison("after");
+    rogue.attempt(&["run", "--forget"], &suite);
+    poison("again");
+    assert_eq!(rogue.behaves("exit 1").attempt(&["run", "--fresh"], &suite).code, 1);
+    keeper.wait_for_flaky(2);
+
+    // Only the keeper has main's answers now.
+    let (second, desk) = (runner("exit 9"), Machine::new("accept = 'own,label:ci'"));
+    desk.behaves("exit 9").join(&keeper, &[]);
+    for machine in [&desk, &second] {
+        machine.wait_for_flaky(2);
+        let ended = machine.attempt(&["run", "-v"], &suite);
+        assert!(ended.out == "right\n" && ended.is_hit(), "{ended:?}");
+        assert_eq!(machine.attempt(&["ran"], &suite).code, 0);
+        let ended = machine.attempt(&["run", "-v"], &other_suite);
+        assert!(ended.out == "right\n" && ended.told.contains("0 ran, 1 cached"), "{ended:?}");
+    }
+    assert_eq!(keeper.attempt(&["ran"], &suite).code, 1);
+    assert_eq!(keeper.attempt(&["ran", "--accept", "label:ci"], &suite).code, 0);
+}
+
+#[test]
+fn a_label_covers_only_later_answers_and_is_not_passed_on() {
+    let [founder, server] = office(["", ""]);
+    assert!(server.behaves("echo early").test(&[]).is_cached());
+    founder.behaves("exit 9").wait_for_hit(&TEST, "early\n");
+    server.join(&founder, &["--label", "ci"]);
+    server.stop();
+    server.start(&[&founder]);
+    assert!(!server.is_green(&[]) && !founder.is_green(&["--accept", "label:ci"]));
+
+    let refused = server.attempt(&["invite", "--label", "ci"], &[]);
+    assert!(refused.code != 0 && refused.told.contains("only an administrator"), "{refused:?}");
+    let guest = Machine::new("");
+    guest.join(&server, &[]);
+    assert!(guest.behaves("echo guest").test(&["--fresh"]).is_cached());
+    founder.wait_for_hit(&TEST, "guest\n");
+    assert!(!founder.is_green(&["--accept", "label:ci"]));
+
+    assert_eq!(server.behaves("echo late").test(&[]).out, "late\n");
+    wait_for("its answer", || founder.is_green(&["--accept", "label:ci"]));
+    assert!(!founder.is_green(&["--accept", "label:release"]));
+    assert!(founder.test(&["--accept", "label:C I"]).told.contains("a label has"));
+}
