@@ -27,8 +27,8 @@ pub(in crate::cli) struct Args {
     /// The command, as it was run.
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     argv: Vec<OsString>,
-    /// Whose records to trust: `own`, `members` of the fleet, or `label:NAME` and machines' names or
-    /// ids, separated by commas. An agent can forge the records of its own machine.
+    /// Whose records to trust: `own`, `members` of the fleet, or `label:NAME` and machines' names
+    /// or ids, separated by commas. An agent can forge the records of its own machine.
     #[arg(long, value_name = "WHOSE")]
     accept: Option<Whose>,
     /// Look for an answer that `run --local` cached on this machine.

@@ -61,8 +61,8 @@ pub(crate) struct Args {
     /// Never run; fail if there is no cached answer.
     #[arg(long)]
     cached_only: bool,
-    /// Whose cached answers to trust: `own`, all `members` of this node's fleet, or `label:NAME` and
-    /// machines' names or ids, separated by commas [default: as given to `up`, else `members`].
+    /// Whose cached answers to trust: `own`, all `members` of this node's fleet, or `label:NAME`
+    /// and machines' names or ids, separated by commas [default: as given to `up`, else `members`].
     #[arg(long, value_name = "WHOSE", conflicts_with = "fresh")]
     accept: Option<Whose>,
     /// How long the run may take, for example `500ms` or `2h` [default: unlimited for commands, a

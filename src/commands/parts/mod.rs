@@ -205,7 +205,11 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.tally.declined.extend(cache.declined.take().map(|why| (question.line(), why)));
         self.store.call(cache.find_all_states())?;
         let (origins, mark) = (Arc::clone(&self.origins), self.writes.mark());
-        let running = Running::new(Arc::clone(&question), origins, cache.states, mark);
+        let mut running = Running::new(Arc::clone(&question), origins, cache.states, mark);
+        if !question.is_implicit() {
+            self.store.wait_for_all_but(0);
+            running.parts_before = self.store.ids.len();
+        }
         self.running.insert(self.current, running);
         let known = &mut self.processes[self.current];
         let outer = known.parts.iter().map(|(part, _)| *part).collect();
@@ -250,6 +254,15 @@ impl<'a, 'w> Parts<'a, 'w> {
         Ok(order)
     }
 
+    /// The ids of the parts within a nested run, and of those that ended beside it.
+    fn parts_within(&mut self, running: &Running) -> Vec<ContentId> {
+        if running.question().is_implicit() {
+            return Vec::new();
+        }
+        self.store.wait_for_all_but(0);
+        self.store.ids[running.parts_before..].to_vec()
+    }
+
     /// Records the part of the current process, if it can be replayed.
     fn end(&mut self, end: End) {
         let Some(mut running) = self.running.remove(&self.current) else { return };
@@ -260,8 +273,10 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.on_untracked(Untracked::Signal);
         }
         let question = Arc::clone(running.question());
-        // A failed check is noted, so that a later success is known to be luck.
-        if end.code != Some(0) && !question.is_check {
+        // A failed check is noted, so that a later success is known to be luck. Other failures
+        // only refute answers.
+        let is_unwanted = end.code != Some(0) && !question.is_check;
+        if is_unwanted && running.states.is_empty() {
             return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::Failed));
         }
         if let Some((rule, line)) = self.processes[self.current].rule
@@ -274,7 +289,12 @@ impl<'a, 'w> Parts<'a, 'w> {
             return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::TooQuick));
         }
         let code = end.code;
-        match running.finish(end, share, self.writes) {
+        let inner = self.parts_within(&running);
+        let finished = match running.finish(end, share, self.writes, inner) {
+            Ok(_) if is_unwanted => Err(Unrecordable::NoPart(NoPart::Failed)),
+            finished => finished,
+        };
+        match finished {
             Ok(answer) => {
                 let kind = question.part_kind().unwrap_or_default();
                 let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());

@@ -16,6 +16,7 @@ use crate::commands::watcher::interference::{Mark, Writes};
 use crate::commands::watcher::{Changed, Watcher};
 use crate::commands::workspace::origins::Origins;
 use crate::commands::{FILE_CLOCK_LAG, wall_clock};
+use crate::id::ContentId;
 use crate::observe::{EventSink, Process};
 
 /// `None` once the part has ended.
@@ -37,6 +38,8 @@ pub(super) struct Running {
     started: SystemTime,
     /// What its lookup found.
     pub(super) states: Vec<State>,
+    /// For a nested run: how many parts of the command had answers when it began.
+    pub(super) parts_before: usize,
     /// Where it began among the findings of [`Writes`].
     began: Mark,
 }
@@ -51,7 +54,8 @@ impl Running {
         let watcher = Owned::new((question, origins), |(question, origins)| {
             Some(Watcher::new(question, origins, Progress::default()))
         });
-        let mut running = Self { watcher, announced: 0, started: wall_clock(), states, began };
+        let mut running =
+            Self { watcher, parts_before: 0, announced: 0, started: wall_clock(), states, began };
         running.announce(Process { parent: None, program: None });
         running
     }
@@ -76,12 +80,13 @@ impl Running {
     }
 
     /// The part's answer. Unlike that of a command, it must hold wherever its inputs match.
-    /// `share` is what `Shares::end` returns.
+    /// `share` is what `Shares::end` returns, and `parts` are those within it.
     pub(super) fn finish(
         &mut self,
         end: End,
         share: f64,
         writes: &Writes,
+        parts: Vec<ContentId>,
     ) -> Result<Answer, Unrecordable> {
         let (began, ended) = (self.began, writes.mark());
         let (run, took) = (self.started - FILE_CLOCK_LAG..wall_clock(), self.took());
@@ -121,6 +126,7 @@ impl Running {
             {
                 return Err(Unrecordable::NoPart(NoPart::OwnFiles));
             }
+            observed.parts = parts;
             let outputs = std::mem::take(&mut observed.outputs);
             let mut answer = Answer::new(question, code, &run, cost, output, observed)?;
             writes.check(began, ended, &outputs)?;
