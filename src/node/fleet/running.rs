@@ -11,6 +11,7 @@
 //! A node without a fleet has no network thread and listens nowhere. The first invitation that it
 //! makes or uses starts its network, without a restart.
 
+mod inviter;
 mod manage;
 mod network;
 mod upkeep;
@@ -19,6 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::inviter::Inviter;
 pub(in crate::node) use self::network::start_network;
 pub(in crate::node) use self::upkeep::MachineList;
 use super::file::Fleet;
@@ -132,6 +134,7 @@ impl Node {
         .await?;
         let runtime = self.inner.runtime.clone();
         let Invitation { secret, founder, inviter, .. } = invitation;
+        let addresses = invitation.addresses.clone();
         // Although it is async, `redeem` blocks while it starts and stops its temporary network.
         let redeem = move || Ok(runtime.block_on(invitation.redeem(&identity)));
         let joined = match self.run_blocking(redeem).await.map_err(FleetError::from).flatten() {
@@ -158,15 +161,15 @@ impl Node {
             Err(error) => (None, Err(error)),
         };
         self.with_loop_paused(|driver| {
-            let inviter_address = joined.map(|(members, inviter_address)| {
+            let inviter = joined.map(|(members, inviter_address)| {
                 driver.effects.network.not_admitted = None;
                 if members.founder() != driver.fabric.members().founder() {
                     driver.effects.node.inner.machines.clear();
                 }
                 driver.apply(Input::JoinedFleet(members));
-                inviter_address
+                Inviter::new(inviter_address, addresses)
             });
-            start_network(driver, inviter_address)
+            start_network(driver, inviter)
         })
         .await?;
         result?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::inviter;
 use super::network::{KNOWN_PEERS_FILE, start_network};
 use crate::error::EvalError;
 use crate::fabric::Input;
@@ -233,6 +234,7 @@ impl Node {
                 // What is left of these files does no harm.
                 drop(std::fs::remove_file(directory.join(machines::FILE)));
                 drop(std::fs::remove_file(directory.join(KNOWN_PEERS_FILE)));
+                drop(std::fs::remove_file(directory.join(inviter::FILE)));
             }
             Ok(())
         })

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::inviter::{Inviter, saved_names};
 use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::net::known_peers::remember_only;
@@ -98,7 +99,7 @@ fn reachable(listening: &[SocketAddr]) -> Vec<SocketAddr> {
 /// also dials `inviter`, the node whose invitation was just used. Blocks.
 pub(in crate::node) fn start_network(
     driver: &mut Driver,
-    inviter: Option<PeerAddr>,
+    inviter: Option<Inviter>,
 ) -> Result<(), NetError> {
     // The default values stand for no network, so this shuts down the old one.
     driver.set_network(PeerStreams::default(), PeerEvents::default());
@@ -106,6 +107,19 @@ pub(in crate::node) fn start_network(
     let secret = inner.fleet.read().as_ref().map(|fleet| fleet.secret);
     let (Some((identity, network)), Some(secret)) = (&inner.network, secret) else { return Ok(()) };
     let known_peers = inner.data_dir.as_ref().map(|directory| directory.join(KNOWN_PEERS_FILE));
+    let mut names = match (&inviter, &inner.data_dir) {
+        (Some(inviter), Some(directory)) => {
+            inviter.save_names(directory);
+            inviter.names.clone()
+        }
+        (Some(inviter), None) => inviter.names.clone(),
+        (None, Some(directory)) => saved_names(directory),
+        (None, None) => Vec::new(),
+    };
+    // An inviter that has left the fleet would be dialed for ever.
+    let members = driver.fabric.members();
+    names.retain(|name| name.node.is_some_and(|node| members.access(node).is_some()));
+    let inviter = inviter.map(|inviter| inviter.address);
     // After joining, forget the saved peers, which may belong to the previous fleet.
     if let Some(PeerAddr { node: Some(node), addr: HostAddr::Ip(address) }) = &inviter
         && let Some(path) = &known_peers
@@ -116,7 +130,7 @@ pub(in crate::node) fn start_network(
         identity: identity.clone(),
         secret: FleetSecret::from_bytes(secret),
         listen: network.listen.clone(),
-        peers: network.peers.iter().cloned().chain(inviter).collect(),
+        peers: network.peers.iter().cloned().chain(inviter).chain(names).collect(),
         known_peers,
         mdns: network.mdns,
         transport: network.transport,
