@@ -254,9 +254,22 @@ impl RecorderHandle {
     /// this node tells others that it has the reply. A failure is only logged: the reply can be
     /// fetched again.
     pub fn adopt(&self, reply: Box<VerifiedReply>, announce: bool) {
+        self.adopt_or_else(reply, announce, || ());
+    }
+
+    /// Like [`Self::adopt`], and calls `on_disk_failure`, which must not block, if the disk fails.
+    pub(crate) fn adopt_or_else(
+        &self,
+        reply: Box<VerifiedReply>,
+        announce: bool,
+        on_disk_failure: impl FnOnce() + Send + 'static,
+    ) {
         let log = |result| {
             if let Err(error) = result {
                 tracing::debug!(%error, "a fetched reply was not stored");
+                if matches!(error, LedgerError::Io { .. } | LedgerError::Poisoned { .. }) {
+                    on_disk_failure();
+                }
             }
         };
         let adopt = |prepared| Action::Adopt { prepared, announce };

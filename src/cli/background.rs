@@ -17,11 +17,12 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::{DataDir, Failure, exit, logging, note, printable, runtime};
+use super::{DataDir, Failure, exit, hand_over, logging, note, printable, runtime};
 use crate::ledger::{DirLock, OpenError};
 use crate::membership::Role;
 use crate::node::control::{Client, ClientError, calls};
@@ -72,6 +73,10 @@ const MAX_DESCRIPTION_CHARS: usize = 80;
 pub(super) struct StopArgs {
     #[command(flatten)]
     data: DataDir,
+    /// How long to wait at most until a connected keeper has copied this node's answers. `0s` stops
+    /// at once [default: 1m].
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    wait: Option<Duration>,
 }
 
 /// `evalmesh stop`.
@@ -79,6 +84,13 @@ pub(super) fn stop(args: &StopArgs) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
     runtime()?.block_on(async {
         let clients = other_clients(&directory).await;
+        // Only a background node has launch info. Any other will refuse to stop.
+        if LaunchInfo::read(&directory).is_some()
+            && let Ok(client) = Client::connect(&directory).await
+        {
+            let limit = args.wait.unwrap_or(hand_over::LIMIT);
+            hand_over::on_stderr(&Arc::new(client).into(), limit).await;
+        }
         match stop_node(&directory).await {
             Ok(true) => {
                 note!("stopped");

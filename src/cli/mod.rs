@@ -15,6 +15,7 @@ mod escape;
 pub mod exit;
 mod failure;
 mod fleet;
+mod hand_over;
 mod help;
 mod json_option;
 mod legacy;

@@ -20,8 +20,8 @@ use super::{CallerQuestion, Config, Effects, Fabric, Input, Output, Step, Time};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::membership::{ForgedGrant, LabelGrant, Members};
 use crate::message::{
-    AskId, CheckedRetractions, EXTENDED_PROTOCOL, Extension, Frame, ListedAnswer, Listing,
-    MAX_BUILD, NEWEST_PROTOCOL, PROTOCOL, Retraction, StoredRetractions,
+    AskId, CheckedRetractions, EXTENDED_PROTOCOL, Extension, Frame, KeepingMessage, ListedAnswer,
+    Listing, MAX_BUILD, NEWEST_PROTOCOL, PROTOCOL, Retraction, StoredRetractions,
 };
 use crate::request::{Accept, Label, Terms};
 use crate::stream::protocol::{Caller, StreamMessage};
@@ -51,6 +51,18 @@ pub(crate) enum ExtendedInput {
     /// The result of [`PrivateOutput::CheckKept`]: whether the answer is lacking; `None` on
     /// failure.
     KeptChecked(AskId, Option<bool>),
+    /// The disk has refused the answer of an [`Output::RecordFetched`].
+    #[cfg_attr(
+        all(feature = "sim", not(feature = "node")),
+        expect(dead_code, reason = "for nodes")
+    )]
+    FetchedNotStored(ContentId),
+    /// This node is about to stop, and its log has this length. Repeated while it waits.
+    #[cfg_attr(
+        all(feature = "sim", not(feature = "node")),
+        expect(dead_code, reason = "for nodes")
+    )]
+    HandOver(u64),
 }
 
 impl ExtendedInput {
@@ -219,6 +231,8 @@ impl Fabric {
                 self.on_answers_listed(step, keeper, ask, listing);
             }
             ExtendedInput::KeptChecked(ask, lacks) => self.on_kept_checked(step, ask, lacks),
+            ExtendedInput::FetchedNotStored(id) => self.on_fetched_not_stored(now, id),
+            ExtendedInput::HandOver(length) => self.hand_over(step, length),
         }
         self.finish_step(step);
     }
@@ -240,10 +254,13 @@ impl Fabric {
         }
     }
 
-    /// Tells a new peer the version of this program and the name of this machine.
+    /// Tells a new peer the version of this program, whether this node is a keeper, and its name.
     pub(super) fn introduce(&self, step: &mut Step<'_>, to: NodeId) {
         if let Some(build) = &self.build {
             self.send_extension(step, to, Extension::Build(build.clone()));
+        }
+        if self.keeper.is_some() {
+            self.send_extension(step, to, Extension::Keeping(KeepingMessage::Keeper));
         }
         if let Some(name) = &self.name {
             self.send_extension(step, to, Extension::Name(name.clone()));
@@ -275,7 +292,10 @@ impl Fabric {
             Extension::Listing(message) if peer.is_member() => {
                 self.on_listing_message(step, from, message);
             }
-            Extension::Listing(_) => self.counters.ignored_messages += 1,
+            Extension::Keeping(message) if peer.is_member() => {
+                self.on_keeping_message(step, from, &message);
+            }
+            Extension::Listing(_) | Extension::Keeping(_) => self.counters.ignored_messages += 1,
             Extension::Labels(message) => self.on_label_message(step, from, message),
             Extension::Sharing(message) => self.on_sharing(step, from, message),
         }

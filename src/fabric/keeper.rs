@@ -6,13 +6,21 @@
 //! comes, the driver checks whether this node lacks it, and a flight without callers fetches it. A
 //! while later it is checked again, which covers every way in which fetching or writing can fail.
 //!
+//! An answer that the disk refuses is *unstored*, and is never given up. One of each source is
+//! tried every few seconds, and each that succeeds releases two more. So a full disk causes little
+//! traffic, and the keeper soon catches up when there is space.
+//!
 //! Keepers do not know of each other: to one keeper, another is an ordinary source.
 //!
 //! Invariants: at most [`SLOTS`] answers are checked or fetched at a time, and the backlog never
 //! takes all slots. Listing pauses while the queues are full, so nothing is dropped for lack of
 //! memory.
 
-use std::collections::{BTreeMap, BinaryHeap};
+mod hand_over;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -41,6 +49,12 @@ const WRITE_SPEED: u64 = 16;
 /// Answers up to this size get the last quarter of the room for the backlog. A hit needs some of
 /// them, such as lists of inputs, although they cost nothing to make.
 const SMALL_ANSWER: u64 = 256 << 10;
+/// The shortest pause after a failed write, before another unstored answer of its source is tried.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Large answers lengthen that pause, so that retries fetch at most these bytes per microsecond.
+const RETRY_SPEED: u64 = 8;
+/// How long a failed write is remembered for the check of its answer.
+const FAILED_WRITE_LIFETIME: Duration = Duration::from_mins(1);
 
 /// The state of a keeper.
 #[derive(Debug)]
@@ -58,6 +72,8 @@ pub(super) struct Keeper {
     delayed: Vec<(Time, Wanted)>,
     /// Questions whose answers were fetched, and may not be written until the given time.
     unwritten: BTreeMap<ContentId, Time>,
+    /// Questions whose answers the disk has refused, and when.
+    failed_writes: BTreeMap<ContentId, Time>,
     /// Whether a slot has become free or a queue has grown since `fill_keeper_slots` last ran.
     is_due: bool,
 }
@@ -74,6 +90,13 @@ struct Source {
     /// The request for a listing that awaits its response.
     request: Option<Request>,
     queue: BinaryHeap<Wanted>,
+    /// Answers that wait for space on the disk, and when the first is tried again.
+    unstored: VecDeque<Wanted>,
+    retry_at: Time,
+    /// How many of its answers were given up, although it may still have them.
+    left_out: u64,
+    /// The length of its log, if it has said since the last tick that it is about to stop.
+    handing_over: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -93,6 +116,40 @@ struct Wanted {
     answer: ListedAnswer,
     source: NodeId,
     attempts: u32,
+    /// The first position of its listing.
+    listed_from: u64,
+    /// Whether the source has refused it.
+    is_refused: bool,
+    /// Whether the disk has refused it.
+    is_unstored: bool,
+}
+
+impl Source {
+    fn new(epoch: EpochId, backlog_end: u64) -> Self {
+        Self {
+            epoch,
+            next: backlog_end,
+            backlog_end,
+            request: None,
+            queue: BinaryHeap::new(),
+            unstored: VecDeque::new(),
+            retry_at: Time::default(),
+            left_out: 0,
+            handing_over: None,
+        }
+    }
+
+    fn pause_retries(&mut self, now: Time, bytes: u64) {
+        self.retry_at = now + RETRY_PAUSE + Duration::from_micros(bytes / RETRY_SPEED);
+    }
+
+    /// Queues the unstored answer that has waited longest.
+    fn retry_one(&mut self, now: Time) {
+        if let Some(wanted) = self.unstored.pop_front() {
+            self.pause_retries(now, wanted.answer.bytes);
+            self.queue.push(wanted);
+        }
+    }
 }
 
 impl Keeper {
@@ -112,20 +169,56 @@ impl Keeper {
             fetching: BTreeMap::new(),
             delayed: Vec::new(),
             unwritten: BTreeMap::new(),
+            failed_writes: BTreeMap::new(),
             is_due: false,
         }
     }
 
-    /// How many listed answers are not known to be here yet.
-    fn waiting(&self) -> usize {
-        let queued: usize = self.sources.values().map(|source| source.queue.len()).sum();
-        queued + self.in_slots().count() + self.delayed.len()
+    /// The listed answers of the chosen sources that are not known to be here yet.
+    fn waiting(&self, is_chosen: impl Fn(NodeId) -> bool + Copy) -> impl Iterator<Item = &Wanted> {
+        let sources = self.sources.iter().filter(move |(node, _)| is_chosen(**node));
+        let queued = sources.flat_map(|(_, source)| source.queue.iter().chain(&source.unstored));
+        let begun = self.in_slots().chain(self.delayed.iter().map(|(_, wanted)| wanted));
+        queued.chain(begun.filter(move |wanted| is_chosen(wanted.source)))
+    }
+
+    /// Queues the delayed answers whose time has come.
+    fn queue_delayed(&mut self, now: Time) {
+        self.unwritten.retain(|_, written_at| now < *written_at);
+        for (_, wanted) in self.delayed.extract_if(.., |(due, _)| *due <= now) {
+            if let Some(source) = self.sources.get_mut(&wanted.source) {
+                source.queue.push(wanted);
+            }
+        }
+        self.is_due = true;
+    }
+
+    fn tick(&mut self, now: Time) {
+        self.queue_delayed(now);
+        self.failed_writes.retain(|_, at| now < *at + FAILED_WRITE_LIFETIME);
+        for source in self.sources.values_mut() {
+            source.handing_over = None;
+            if source.retry_at <= now {
+                source.retry_one(now);
+            }
+        }
+    }
+
+    /// A check has found the answer here.
+    fn on_stored(&mut self, now: Time, wanted: &Wanted) {
+        if wanted.is_unstored
+            && let Some(source) = self.sources.get_mut(&wanted.source)
+        {
+            source.retry_one(now);
+            source.retry_one(now);
+        }
     }
 
     /// The source does not have the answer of this flight, or this node does not accept it.
     pub(super) fn on_refused(&mut self, flight: FlightId) {
         if let Some(wanted) = self.fetching.get_mut(&flight) {
             wanted.attempts += ATTEMPTS / 2 - 1;
+            wanted.is_refused = true;
         }
     }
 
@@ -142,13 +235,16 @@ impl Keeper {
     }
 
     /// Takes the most valuable answer of the sources for which `is_alive` holds, if it gets a slot.
+    /// Sources that are about to stop come first.
     fn take_next(&mut self, is_alive: impl Fn(NodeId) -> bool) -> Option<Wanted> {
         let taken = self.in_slots().count();
         if taken >= SLOTS {
             return None;
         }
         let alive = self.sources.iter().filter(|(node, _)| is_alive(**node));
-        let best = *alive.filter_map(|(_, source)| source.queue.peek()).max()?;
+        let ranked =
+            alive.filter_map(|(_, it)| Some((it.handing_over.is_some(), *it.queue.peek()?)));
+        let (_, best) = ranked.max()?;
         let bytes: u64 = self.in_slots().map(|wanted| wanted.answer.bytes).sum();
         let of_backlog = self.in_slots().filter(|wanted| !wanted.is_new).count();
         let fits = (taken == 0 || bytes + best.answer.bytes <= SLOT_BYTES)
@@ -164,12 +260,27 @@ impl Keeper {
             self.delayed.push((now, wanted));
             return false;
         }
+        let Some(source) = self.sources.get_mut(&wanted.source) else { return false };
+        if wanted.attempts > 0 && self.failed_writes.remove(&id).is_some() {
+            // The fetch has worked, so the count starts over. At 0 it would take room again.
+            source.unstored.push_back(Wanted { attempts: 1, is_unstored: true, ..wanted });
+            // Later failures do not put the retry off, or a busy source would never get one.
+            if source.unstored.len() == 1 {
+                source.pause_retries(now, bytes);
+            }
+            return false;
+        }
         if !wanted.is_new && wanted.attempts == 0 {
             let reserved = if bytes <= SMALL_ANSWER { 0 } else { self.small_room };
             if self.backlog_room.saturating_sub(reserved) < bytes {
+                source.left_out += 1;
                 return false;
             }
             self.backlog_room -= bytes;
+        }
+        // What the source refuses was retracted or evicted there, so nothing is lost.
+        if wanted.attempts >= ATTEMPTS && !wanted.is_refused {
+            source.left_out += 1;
         }
         wanted.attempts < ATTEMPTS
     }
@@ -187,21 +298,31 @@ impl Fabric {
 
     /// How many answers this node has yet to copy. `None` unless it is a keeper.
     #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only `status` asks"))]
-    pub(crate) fn answers_to_keep(&self) -> Option<usize> {
-        self.keeper.as_ref().map(|keeper| keeper.waiting())
+    pub(crate) fn answers_to_keep(&self, now: Time) -> Option<usize> {
+        Some(self.keeper.as_ref()?.waiting(|source| !self.has_ended(now, source)).count())
+    }
+
+    /// How many answers of connected members this node lacks because its disk has refused them.
+    #[cfg(feature = "node")]
+    pub(crate) fn unstored_answers(&self) -> usize {
+        let Some(keeper) = &self.keeper else { return 0 };
+        let waiting = keeper.waiting(|source| self.peers.contains_key(&source));
+        waiting.filter(|wanted| wanted.is_unstored).count()
+    }
+
+    pub(super) fn on_fetched_not_stored(&mut self, now: Time, id: ContentId) {
+        if let Some(keeper) = &mut self.keeper
+            && keeper.failed_writes.len() < MAX_DELAYED
+        {
+            keeper.failed_writes.insert(id, now);
+        }
     }
 
     /// Queues delayed answers again, and requests listings. Called in every tick.
     pub(super) fn tick_keeper(&mut self, step: &mut Step<'_>) {
         let Some(keeper) = &mut self.keeper else { return };
         keeper.sources.retain(|node, _| self.fleet.members.is_member(*node));
-        keeper.unwritten.retain(|_, written_at| step.now < *written_at);
-        for (_, wanted) in keeper.delayed.extract_if(.., |(due, _)| *due <= step.now) {
-            if let Some(source) = keeper.sources.get_mut(&wanted.source) {
-                source.queue.push(wanted);
-            }
-        }
-        keeper.is_due = true;
+        keeper.tick(step.now);
         if !self.fleet.members.is_member(self.config.me) {
             return;
         }
@@ -222,18 +343,16 @@ impl Fabric {
         let (length, lineage) = (self.log_length(member), self.holders.lineage(member));
         let (Some(keeper), Some(current)) = (&mut self.keeper, lineage.last()) else { return };
         let epoch = current.epoch;
-        let source = keeper.sources.entry(member).or_insert_with(|| Source {
-            epoch,
-            next: length,
-            backlog_end: length,
-            request: None,
-            queue: BinaryHeap::new(),
-        });
+        // The room for backlogs runs out, and a quick job may be over before the keeper sees its
+        // log. So all answers of a short-lived member are new.
+        let backlog_end = if self.fleet.members.is_lasting_member(member) { length } else { 0 };
+        let source =
+            keeper.sources.entry(member).or_insert_with(|| Source::new(epoch, backlog_end));
         if source.epoch != epoch {
             let successor = lineage.windows(2).find(|pair| pair[0].epoch == source.epoch);
             (source.next, source.backlog_end) = match successor {
                 Some(pair) => (source.next.min(pair[1].start), source.backlog_end),
-                None => (length, length),
+                None => (backlog_end, backlog_end),
             };
             (source.epoch, source.request) = (epoch, None);
         }
@@ -247,9 +366,13 @@ impl Fabric {
             return;
         };
         let Some(source) = keeper.sources.get_mut(&member) else { return };
-        let (queued, page) = (source.queue.len(), LISTING_POSITIONS as u64);
+        let queued = source.queue.len() + source.unstored.len();
+        let page = LISTING_POSITIONS as u64;
+        let length = length.max(source.handing_over.unwrap_or(0));
         if source.request.is_none() {
-            let wants_backlog = source.backlog_end > 0 && keeper.backlog_room > 0;
+            // Without room, a listing still tells a member that stops how much is left out.
+            let is_useful = keeper.backlog_room > 0 || source.handing_over.is_some();
+            let wants_backlog = source.backlog_end > 0 && is_useful;
             // The two take turns, or a busy source would never have its backlog listed.
             source.request = if in_tick && wants_backlog && queued < BACKLOG_QUEUE {
                 let positions = source.backlog_end.saturating_sub(page)..source.backlog_end;
@@ -276,6 +399,10 @@ impl Fabric {
     ) {
         match message {
             ListingMessage::List { ask, from, to } => {
+                // A keeper of protocol 10 shows itself only in this way.
+                if let Some(peer) = self.peers.get_mut(&member) {
+                    peer.is_keeper = true;
+                }
                 // The keeper repeats a request that is not served.
                 if self.begin_serving(member, ask, 0) {
                     step.push_private(PrivateOutput::ListAnswers(member, ask, from..to));
@@ -314,14 +441,19 @@ impl Fabric {
             let is_at_floor = listing.from > positions.start;
             source.backlog_end = if is_at_floor { 0 } else { listing.from };
         }
-        let fitting = listing.answers.into_iter().filter(|it| it.bytes <= keeper.max_answer);
-        source.queue.extend(fitting.map(|answer| Wanted {
+        let (fitting, too_large): (Vec<_>, Vec<_>) =
+            listing.answers.into_iter().partition(|it| it.bytes <= keeper.max_answer);
+        source.left_out += too_large.len() as u64;
+        source.queue.extend(fitting.into_iter().map(|answer| Wanted {
             is_new,
             is_observed: answer.observed_at.is_some(),
             cost_micros: answer.cost_micros,
             answer,
             source: member,
             attempts: 0,
+            listed_from: listing.from,
+            is_refused: false,
+            is_unstored: false,
         }));
         keeper.is_due = true;
         if has_advanced {
@@ -355,7 +487,7 @@ impl Fabric {
         keeper.is_due = true;
         let is_connected = self.peers.get(&wanted.source).is_some_and(Peer::is_member);
         match is_lacking {
-            Some(false) => {}
+            Some(false) => keeper.on_stored(step.now, &wanted),
             Some(true) if is_connected => {
                 if keeper.admit(step.now, wanted) {
                     wanted.attempts += 1;

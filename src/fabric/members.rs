@@ -55,6 +55,7 @@ pub(crate) struct Sighting {
     pub(crate) build: Option<String>,
     /// Whether it speaks only protocol 9.
     pub(crate) is_old: bool,
+    pub(crate) is_keeper: bool,
     pub(crate) address: Option<std::net::SocketAddr>,
     pub(crate) silent_for: std::time::Duration,
 }
@@ -86,6 +87,7 @@ impl Fabric {
                 name,
                 build,
                 is_old: false,
+                is_keeper: self.keeper.is_some() && role == Role::Member,
                 address: None,
                 silent_for,
             });
@@ -97,6 +99,7 @@ impl Fabric {
             name: peer.name.clone(),
             build: peer.build.clone(),
             is_old: peer.protocol < crate::message::EXTENDED_PROTOCOL,
+            is_keeper: peer.is_keeper,
             address: Some(self.listens_at(node).unwrap_or(peer.address)),
             silent_for: now - peer.last_received_at,
         })

@@ -50,6 +50,10 @@ pub(super) struct Peer {
     pub(super) build: Option<String>,
     /// The name that it gives its machine. Nothing vouches for it, and others may have the same.
     pub(super) name: Option<String>,
+    /// Whether it has said that it is a keeper, or has asked for a listing.
+    pub(super) is_keeper: bool,
+    /// Its latest response to a hand-over of this node's answers.
+    pub(super) hand_over: Option<crate::message::KeepingProgress>,
     /// Whether the peer has accepted this node's hello, as implied by a message that follows the
     /// handshake.
     pub(super) hello_acked: bool,
@@ -109,6 +113,8 @@ impl Peer {
             protocol: OLDEST_PROTOCOL,
             build: None,
             name: None,
+            is_keeper: false,
+            hand_over: None,
             hello_acked: false,
             grant_exchange: GrantExchange::default(),
             label_exchange: LabelExchange::default(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::flight::Flight;
 use super::peer::Peer;
-use super::{Fabric, HolderIndex};
+use super::{Fabric, HolderIndex, Liveness, Time};
 use crate::id::NodeId;
 
 /// Event counts since the fabric was created.
@@ -73,6 +73,11 @@ impl Fabric {
     /// the handshake, even if silent since.
     pub fn live_peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.iter().filter(|(_, peer)| peer.is_member()).map(|(node, _)| *node)
+    }
+
+    /// Whether a node neither responds nor is expected back, such as a CI runner after its job.
+    pub(crate) fn has_ended(&self, now: Time, node: NodeId) -> bool {
+        !self.fleet.members.is_lasting_member(node) && self.liveness(now, node) != Liveness::Alive
     }
 
     /// Where a connected peer says that it listens.

@@ -2,12 +2,14 @@
 //!
 //! The counts come from the logs that nodes publish. So they include answers that a holder has
 //! evicted since, and lack those of members that were not connected since this node started.
+//! A short-lived member is a holder only while it responds.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::Node;
+use super::driver::Driver;
 use crate::error::EvalError;
 use crate::fabric::segment::key;
 
@@ -54,8 +56,12 @@ impl Node {
         let (own, retracted) = self.run_blocking(read).await?;
         let mut only_here = 0;
         for keys in own.chunks(KEYS_AT_ONCE).map(<[u64]>::to_vec) {
-            let count = self.inspect(move |driver| {
-                keys.iter().filter(|key| driver.fabric.holders().holders(**key).is_empty()).count()
+            let count = self.inspect(move |Driver { fabric, clock, .. }| {
+                let now = clock.now();
+                let holders = keys.iter().map(|key| fabric.holders().holders(*key));
+                holders
+                    .filter(|nodes| nodes.iter().all(|node| fabric.has_ended(now, *node)))
+                    .count()
             });
             only_here += count.await? as u64;
         }
@@ -65,12 +71,17 @@ impl Node {
             one_holder += keys.iter().filter(counts).count() as u64;
             page += PAGES_AT_ONCE;
         }
-        let to_keep = self.inspect(|driver| driver.fabric.answers_to_keep()).await?;
+        let to_keep =
+            self.inspect(|driver| driver.fabric.answers_to_keep(driver.clock.now())).await?;
         Ok(Some(Copies { one_holder, only_here, to_keep: to_keep.map(|count| count as u64) }))
     }
 
     async fn keys_with_one_holder(&self, page: usize) -> Result<Option<Vec<u64>>, EvalError> {
         let pages = page..page + PAGES_AT_ONCE;
-        self.inspect(move |driver| driver.fabric.holders().keys_with_one_holder(pages)).await
+        self.inspect(move |Driver { fabric, clock, .. }| {
+            let now = clock.now();
+            fabric.holders().keys_with_one_holder(pages, |node| !fabric.has_ended(now, node))
+        })
+        .await
     }
 }

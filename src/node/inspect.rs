@@ -61,7 +61,7 @@ impl Snapshot {
         let index = fabric.holders().stats();
         let own_admission = admissions.get(&effects.node.id());
         let is_counted = |node: &&_| {
-            let is_here = **node == effects.node.id() || effects.network.peers.contains_key(*node);
+            let is_here = **node == effects.node.id() || !fabric.has_ended(now, **node);
             members.is_lasting_member(**node) || (is_here && members.is_member(**node))
         };
         let fleet = FleetStatus {

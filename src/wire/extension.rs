@@ -39,7 +39,8 @@ pub(crate) fn decode_extended(frame: &[u8]) -> Result<Frame, WireError> {
         | Extension::Retractions(_)
         | Extension::Listing(_)
         | Extension::Sharing(_)
-        | Extension::Labels(_) => {
+        | Extension::Labels(_)
+        | Extension::Keeping(_) => {
             return Ok(Frame::Extension(extension));
         }
     };

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::cli::names::{Names, roughly};
 use crate::cli::node_args::{NodeArgs, running_node};
 use crate::cli::output::new_table;
-use crate::cli::{DataDir, Failure, Format, exit, note, print_text, runtime};
+use crate::cli::{DataDir, Failure, Format, exit, hand_over, note, print_text, runtime};
 use crate::client::Host;
 use crate::id::NodeId;
 use crate::membership::Role;
@@ -198,6 +198,10 @@ pub(super) fn revoke(args: &RevokeArgs) -> Result<u8, Failure> {
 }
 
 pub(in crate::cli) fn leave(args: &LeaveArgs) -> Result<u8, Failure> {
+    runtime()?.block_on(async {
+        hand_over::on_stderr(&super::connect(&args.node).await?, hand_over::LIMIT).await;
+        Ok::<_, Failure>(())
+    })?;
     let is_heard = call_node(&args.node, calls::leave(args.force))?;
     note!("left the fleet");
     if !is_heard {

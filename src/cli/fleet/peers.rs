@@ -8,12 +8,12 @@
 //!
 //! The less obvious columns of the tables:
 //!
-//! - `state`: `alive`, `suspect` or `dead`, judging by its heartbeats; `away` if not connected.
-//! - `answers in`: the peer's smoothed response time.
+//! - `state`: whether its heartbeats arrive; `away` if not connected.
+//! - `answers in`, `response time`: the peer's smoothed response time.
 //! - `served`: the share of recent requests for which it had the answer.
-//! - `log known`: how far this node has read the log in which the peer announces its answers.
-//! - `lag`: how many entries of that log are still unread.
+//! - `log entries read`: of the log in which the peer announces its answers.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -24,9 +24,12 @@ use crate::cli::output::new_table;
 use crate::cli::{DataDir, Failure, Format, exit, fleet, note, print_text, runtime};
 use crate::id::{ContentId, NodeId};
 use crate::membership::Role;
+use crate::node::activity::{ActivityCall, MachineRole};
 use crate::node::control::{ClientError, calls};
-use crate::node::fleet::machines::Standing;
-use crate::node::status::{AbsentNode, HolderStatus, PeerStatus};
+use crate::node::fleet::machines::{Machine, Standing};
+use crate::node::status::{AbsentNode, HolderStatus, PeerState, PeerStatus};
+
+type Roles = BTreeMap<NodeId, MachineRole>;
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -36,6 +39,9 @@ pub(crate) struct PeersArgs {
     /// Also list the nodes of the fleet that are not connected.
     #[arg(long)]
     all: bool,
+    /// Also show how quickly each peer responds, and how much of its log this node has read.
+    #[arg(long, short)]
+    verbose: bool,
     #[command(flatten)]
     data: DataDir,
     /// Output format.
@@ -74,19 +80,33 @@ pub(crate) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
         None => {}
     }
     let directory = args.data.resolve()?;
-    let (status, mut absent, names) = runtime()?.block_on(async {
+    let (status, mut absent, names, roles) = runtime()?.block_on(async {
         let node = running_node(&directory).await?;
         let absent = if args.all { node.call(calls::absent()).await? } else { Vec::new() };
-        Ok::<_, ClientError>((node.call(calls::status()).await?, absent, Names::ask(&node).await?))
+        let status = node.call(calls::status()).await?;
+        // A node of an earlier release refuses the call.
+        let roles: Vec<MachineRole> =
+            node.call(calls::activity(&ActivityCall::Roles)).await.unwrap_or_default();
+        Ok::<_, ClientError>((status, absent, Names::ask(&node).await?, roles))
     })?;
+    let roles: Roles = roles.into_iter().map(|role| (role.node.0, role)).collect();
     if args.format == Format::Json {
-        let peers = status.peers.iter().map(|it| with_machine(peer_json(it), it.node, &names));
-        let absent = absent.iter().map(|it| with_machine(absent_json(it), it.node, &names));
+        let complete = |object, node| {
+            let mut object = with_machine(object, node, &names);
+            object["keeper"] = json!(roles.get(&node).map(|it| it.is_keeper));
+            object["label"] = json!(roles.get(&node).and_then(|it| it.label.as_ref()));
+            object
+        };
+        let peers = status.peers.iter().map(|it| complete(peer_json(it), it.node));
+        let absent = absent.iter().map(|it| complete(absent_json(it), it.node));
         return print_text(&json_lines(peers.chain(absent))).map(|()| exit::OK);
     }
     let all = absent.len();
     absent.retain(|it| names.machine(it.node).is_none_or(|it| it.member_until.is_none()));
-    print_text(&peers_text(&status.peers, &absent, &names))?;
+    print_text(&peers_text(&status.peers, &absent, &names, &roles))?;
+    if args.verbose {
+        print_text(&traffic_text(&status.peers, &names))?;
+    }
     if absent.len() < all {
         note!(
             "short-lived members that are away: {}; `--format json` lists them",
@@ -96,62 +116,69 @@ pub(crate) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-fn peers_text(peers: &[PeerStatus], absent: &[AbsentNode], names: &Names) -> String {
+fn peers_text(peers: &[PeerStatus], absent: &[AbsentNode], names: &Names, roles: &Roles) -> String {
     let mut table = new_table([
-        "peer",
+        "id",
         "name",
         "address",
         "role",
+        "label",
         "invited by",
         "version",
         "last seen",
         "state",
-        "round trip",
-        "answers in",
-        "served",
-        "log known",
-        "lag",
     ]);
-    let identity = |node: NodeId, address: Option<_>, role, invited_by: Option<NodeId>| {
+    let mut add = |node: NodeId, address: Option<_>, role, invited_by: Option<NodeId>, state| {
         let machine = names.machine(node);
-        let role = match machine.map(|it| (it.standing, it.member_until)) {
-            Some((Standing::Founder, _)) => "founder",
-            Some((Standing::Administrator, _)) => "administrator",
-            Some((Standing::Member, Some(_))) => "short-lived",
-            _ => role_name(role),
-        };
+        let mut role = machine.map_or(role_name(role), Machine::role).to_owned();
+        if roles.get(&node).is_some_and(|it| it.is_keeper) {
+            role.push_str(", keeper");
+        }
         let address = address.or(machine.and_then(|it| it.address));
-        [
+        table.add_row([
             node.short(),
             names.name(node).unwrap_or_default(),
             address.map(|it| it.to_string()).unwrap_or_default(),
-            role.to_owned(),
+            role,
+            roles.get(&node).and_then(|it| it.label.clone()).unwrap_or_default(),
             invited_by.map_or_else(|| "?".to_owned(), |by| names.label(by)),
             machine.and_then(version).unwrap_or_default(),
             machine.map(last_seen).unwrap_or_default(),
-        ]
+            match state {
+                PeerState::Suspect | PeerState::Dead => "not responding".to_owned(),
+                state => state.to_string(),
+            },
+        ]);
     };
     for peer in peers {
-        let identity = identity(peer.node, Some(peer.address), peer.role, peer.invited_by);
-        table.add_row(
-            identity
-                .into_iter()
-                .chain([
-                    peer.state.to_string(),
-                    millis(peer.round_trip),
-                    millis(peer.answers_in),
-                    percent(peer.hit_ratio),
-                    peer.log_known.to_string(),
-                    peer.lag.to_string(),
-                ])
-                .collect::<Vec<_>>(),
-        );
+        add(peer.node, Some(peer.address), peer.role, peer.invited_by, peer.state);
     }
     for absent in absent {
-        let identity = identity(absent.node, None, Some(absent.role), Some(absent.invited_by));
-        table.add_row(identity.into_iter().chain(["away".to_owned()]).collect::<Vec<_>>());
+        add(absent.node, None, Some(absent.role), Some(absent.invited_by), PeerState::Away);
     }
     format!("{table}\n")
+}
+
+fn traffic_text(peers: &[PeerStatus], names: &Names) -> String {
+    let mut table = new_table([
+        "machine",
+        "round trip",
+        "response time",
+        "requests served",
+        "log entries read",
+        "unread",
+    ]);
+    for peer in peers {
+        table.add_row([
+            names.label(peer.node),
+            millis(peer.round_trip),
+            millis(peer.answers_in),
+            percent(peer.hit_ratio),
+            peer.log_known.to_string(),
+            peer.lag.to_string(),
+        ]);
+    }
+    format!("\n{table}\n")
 }
 
 /// Lists the other nodes that hold an answer. Fails if none is known.

@@ -23,7 +23,7 @@ use crate::cli::names::Whose;
 use crate::cli::operate::supervision::{notify_ready, watch_executable};
 use crate::cli::runtime::stop_signal;
 use crate::cli::serving::{cache, door};
-use crate::cli::{DataDir, Failure, background, exit, fleet, note, parse_size, runtime};
+use crate::cli::{DataDir, Failure, background, exit, fleet, hand_over, note, parse_size, runtime};
 use crate::error::EvalError;
 use crate::evaluator::NESTING;
 #[cfg(feature = "wasm")]
@@ -264,8 +264,13 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     let is_used =
         || had_request() || door::is_kept_open(&directory) || cache_is_on.load(Ordering::Relaxed);
     let code = runtime.block_on(async {
+        // A client that stops the node has handed its answers over, or starts another node.
+        let mut hand_over_limit = Duration::ZERO;
         tokio::select! {
-            signal = stop_signal() => signal?,
+            signal = stop_signal() => {
+                signal?;
+                hand_over_limit = hand_over::LIMIT;
+            }
             // The node was idle for too long, or a client asked it to stop.
             () = node.wait_until_unused(background::IDLE_TIMEOUT, is_used), if args.background => {}
             // Never returns. Keeps `cache_is_on` up to date.
@@ -278,13 +283,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
                 return Ok(exit::FAILED);
             }
         }
-        info!("stopping; Ctrl-C again stops at once");
-        let stopping = tokio::task::spawn_blocking(move || node.shutdown());
-        // Stopping at once is safe: what was acknowledged is on disk.
-        tokio::select! {
-            _ = stopping => Ok(exit::OK),
-            again = stop_signal() => again.map(|()| exit::INTERRUPTED),
-        }
+        stop(node, hand_over_limit).await
     });
     runtime.shutdown_background();
     let code = code.map_err(|error: io::Error| {
@@ -292,6 +291,20 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     })?;
     info!("stopped");
     Ok(code)
+}
+
+/// Hands the node's answers over to a keeper, and shuts it down. Returns the exit code.
+async fn stop(node: Node, hand_over_limit: Duration) -> io::Result<u8> {
+    info!("stopping; Ctrl-C again stops at once");
+    let stopping = async {
+        hand_over::run(&node.clone().into(), hand_over_limit, &|line| info!("{line}")).await;
+        tokio::task::spawn_blocking(move || node.shutdown()).await
+    };
+    // Stopping at once is safe: what was acknowledged is on disk.
+    tokio::select! {
+        _ = stopping => Ok(exit::OK),
+        again = stop_signal() => again.map(|()| exit::INTERRUPTED),
+    }
 }
 
 /// How long to wait for another process to release a lock in the data directory.

@@ -135,13 +135,20 @@ impl HolderIndex {
         found
     }
 
-    /// The keys that have exactly one holder, in some pages of the table. `None` beyond its end.
+    /// The keys that have exactly one holder that `counts`, in some pages of the table. `None`
+    /// beyond its end.
     #[cfg(feature = "node")]
-    pub(crate) fn keys_with_one_holder(&self, pages: std::ops::Range<usize>) -> Option<Vec<u64>> {
+    pub(crate) fn keys_with_one_holder(
+        &self,
+        pages: std::ops::Range<usize>,
+        counts: impl Fn(NodeId) -> bool,
+    ) -> Option<Vec<u64>> {
         let pages = pages.start..pages.end.min(self.table.pages());
         let entries = pages.clone().flat_map(|page| self.table.page_entries(page));
         let mut facts: Vec<_> =
             entries.filter_map(|(key, run)| Some((key, self.runs.log(run)?))).collect();
+        let mut verdicts = vec![None; self.logs.len()];
+        facts.retain(|&(_, log)| *verdicts[log].get_or_insert_with(|| counts(self.logs[log].node)));
         facts.sort_unstable();
         facts.dedup();
         let by_key = facts.chunk_by(|a, b| a.0 == b.0);

@@ -6,15 +6,19 @@
 //! - `history` has the counts that last, and their file. It is the only place that counts.
 //! - `savings` lists them by command, model and build tool.
 //! - `overview` puts them together with the node's health, and asks peers for theirs.
+//! - `keepers` says how far keepers have copied the node's answers.
+//! - `roles` says what each machine is to the fleet.
 //! - `metrics` has the counts since the start, in the `OpenMetrics` format.
 //!
 //! Invariant: counting never fails a call, and names and output never leave the machine.
 
 mod former_files;
 mod history;
+mod keepers;
 mod lookup;
 mod metrics;
 mod overview;
+mod roles;
 mod savings;
 
 use std::collections::BTreeMap;
@@ -28,12 +32,16 @@ use tokio::sync::Notify;
 use self::history::History;
 #[cfg(feature = "cli")]
 pub(crate) use self::history::{ModelTally, Tally};
+#[cfg(feature = "cli")]
+pub(crate) use self::keepers::{HandOver, KeeperState, KeeperStatus};
 #[cfg(feature = "build-cache")]
 pub(crate) use self::lookup::Source;
 pub(crate) use self::lookup::{Credit, Kind, Lookup, Outcome, Reason};
 use self::metrics::Counters;
 #[cfg(feature = "cli")]
 pub(crate) use self::overview::{Disk, Machine, Overview, Problem, Summary, TURN_KIND};
+#[cfg(feature = "cli")]
+pub(crate) use self::roles::MachineRole;
 #[cfg(feature = "cli")]
 pub(crate) use self::savings::{BuildTool, Model, SavedCommand, Savings};
 use super::Node;
@@ -58,6 +66,10 @@ pub(crate) enum ActivityCall {
     Metrics,
     /// Gives `Savings`.
     Savings,
+    /// Gives a `MachineRole` for each machine that the node knows. No peer is asked.
+    Roles,
+    /// Gives a `HandOver`. Later calls pass the `length` of the first response.
+    HandOver(Option<u64>),
 }
 
 impl ActivityCall {
@@ -270,6 +282,11 @@ impl Node {
                     node.set_progress(number, progress);
                     serde_json::to_string(&())
                 }
+                // `null` if the node is overloaded or has stopped.
+                ActivityCall::HandOver(length) => {
+                    serde_json::to_string(&node.hand_over(length).await.ok())
+                }
+                ActivityCall::Roles => serde_json::to_string(&node.roles().await),
                 ActivityCall::Overview => serde_json::to_string(&node.overview().await),
                 ActivityCall::Machines => serde_json::to_string(&node.fleet_overview().await),
                 ActivityCall::Metrics => serde_json::to_string(&node.encode_metrics().await),
@@ -286,7 +303,7 @@ impl Node {
     }
 
     async fn encode_metrics(&self) -> String {
-        let (status, summary) = (self.status().await, self.summary().await);
+        let (status, summary) = (self.status_without_ended().await, self.summary().await);
         let names = self.names().await;
         let counters = self.inner.activity.state().counters.clone();
         let disagreements = self.disagreements().await.unwrap_or_default();

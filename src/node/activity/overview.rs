@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::history::{Miss, Tally, Usage};
 use super::lookup::{Hex, Kind};
+use super::roles::MachineRole;
 use super::{OUTPUT_TAIL_BYTES, is_current, millis};
 use crate::id::{ContentId, NodeId};
 use crate::ledger::{Compactor, disk_space};
@@ -90,6 +91,8 @@ pub(crate) struct Machine {
     pub(crate) is_local: bool,
     pub(crate) state: PeerState,
     pub(crate) is_reader: bool,
+    /// `None` if it is in no fleet, or the node that was asked is of an earlier release.
+    pub(crate) in_fleet: Option<MachineRole>,
     pub(crate) round_trip_ms: Option<f64>,
     /// `None` for a reader, an older version, or a node that does not respond.
     pub(crate) summary: Option<Summary>,
@@ -138,9 +141,15 @@ impl Node {
     }
 
     pub(crate) async fn summary(&self) -> Summary {
-        let (status, disk) = (self.status().await, self.disk().await);
+        let (status, disk) = (self.status_without_ended().await, self.disk().await);
         let mut problems = problems(&status);
         problems.extend(disk.problem());
+        problems.extend(isolation(&status));
+        if let Ok(count @ 1..) = self.inspect(|driver| driver.fabric.unstored_answers()).await {
+            let what = format!("could not write {count} of the answers that it should keep");
+            let remedy = "free some space on the disk; the keeper then catches up by itself";
+            problems.push(Problem::fault("disk", what, remedy));
+        }
         if self.inner.events.is_closed() {
             problems.push(Problem::fault("node", "the node has stopped", "see its log"));
         }
@@ -176,12 +185,27 @@ impl Node {
         });
     }
 
-    /// This node, its peers, and the members that are away.
+    /// A runner that is switched off stays among the peers until its connection times out.
+    pub(super) async fn status_without_ended(&self) -> Status {
+        let mut status = self.status().await;
+        if let Ok(members) = self.inspect(|driver| Arc::clone(driver.fabric.members())).await {
+            status
+                .peers
+                .retain(|it| it.state == PeerState::Alive || members.is_lasting_member(it.node));
+        }
+        status
+    }
+
+    /// This node, its peers, and the members that are away but expected back.
     pub(crate) async fn fleet_overview(&self) -> Vec<Machine> {
-        let (status, names) = (self.status().await, self.names().await);
+        let status = self.status_without_ended().await;
+        let names = self.names().await;
+        let roles = self.roles().await;
+        let roles: BTreeMap<_, _> = roles.into_iter().map(|it| (it.node.0, it)).collect();
         let machine = |node: NodeId, state, role| Machine {
             node: Hex(node),
-            name: names.get(&node).cloned(),
+            name: names.get(&node).cloned().or_else(|| roles.get(&node)?.name.clone()),
+            in_fleet: roles.get(&node).cloned(),
             is_local: node == self.id(),
             state,
             is_reader: role == Some(Role::Reader),
@@ -200,15 +224,10 @@ impl Node {
             let round_trip_ms = round_trip.map(millis);
             machines.push(Machine { round_trip_ms, summary, clock_offset_ms, ..known });
         }
-        #[cfg(feature = "net")]
-        {
-            let absent = self.absent().await.unwrap_or_default();
-            let seen = self.inner.data_dir.as_deref().map(crate::node::fleet::machines::load);
-            for absent in absent.iter().filter(|absent| absent.role == Role::Member) {
-                let seen = seen.iter().flatten().find(|seen| seen.node == absent.node);
-                let name = seen.and_then(|seen| seen.name.clone());
-                let away = machine(absent.node, PeerState::Away, Some(absent.role));
-                machines.push(Machine { name, ..away });
+        for (node, role) in &roles {
+            let is_listed = *node == self.id() || peers().any(|peer| peer.node == *node);
+            if role.is_lasting && !is_listed {
+                machines.push(machine(*node, PeerState::Away, Some(Role::Member)));
             }
         }
         machines
@@ -303,6 +322,26 @@ fn problems(status: &Status) -> Vec<Problem> {
     problems
 }
 
+/// A node that reaches no member still does its own work, so this is only a warning.
+fn isolation(status: &Status) -> Option<Problem> {
+    let fleet = status.fleet.as_ref()?;
+    // A node that is expelled or refused has a fault that says more.
+    if fleet.role.is_none() || fleet.refused.is_some() {
+        return None;
+    }
+    let has_others = fleet.members > u64::from(fleet.role == Some(Role::Member));
+    let responds = |it: &PeerStatus| it.role == Some(Role::Member) && it.state != PeerState::Dead;
+    if !has_others || status.peers.iter().any(responds) || status.uptime < TIME_TO_CONNECT {
+        return None;
+    }
+    let what = "not connected with any member of the fleet";
+    let remedy = "check their nodes and the network; if they have moved, add an address to \
+                  `peers` in config.toml";
+    Some(Problem::warning("fleet", what, remedy))
+}
+
+/// How long after its start a node is expected to have reached a member.
+const TIME_TO_CONNECT: Duration = Duration::from_secs(2);
 /// The kind of the claim that a running command holds. Its own reports say more.
 pub(crate) const TURN_KIND: &str = "command-turn";
 /// With less free space, a large answer may not be recorded.

@@ -413,7 +413,12 @@ impl Effects for NodeEffects {
     /// this one has it.
     fn record_fetched(&mut self, reply: Box<VerifiedReply>, announce: bool) {
         let (recorder, len) = (self.recorder(), reply.payload_bytes() as u64);
-        self.write_or_drop(len, move || recorder.adopt(reply, announce));
+        let events = self.node.inner.events.clone();
+        let id = reply.record().request;
+        // If the loop's queue is full, a keeper fetches the answer again, and hears of it then.
+        let report =
+            move || drop(events.try_send(Event::Extended(ExtendedInput::FetchedNotStored(id))));
+        self.write_or_drop(len, move || recorder.adopt_or_else(reply, announce, report));
     }
 
     /// Looks up an answer that a peer asked for.

@@ -1,7 +1,8 @@
 //! The machines of a fleet as one node has seen them: their names, versions and addresses.
 //!
 //! The node keeps the list in the file `machines`, from which commands take names even while it is
-//! stopped. The file has a version byte and the postcard form of the list. It decides nothing about
+//! stopped. The file has a version byte and the postcard form of the list, and then that of the
+//! keepers' ids, which release 490660e6 neither writes nor reads. It decides nothing about
 //! membership, and one that cannot be read counts as empty.
 
 #![cfg_attr(not(feature = "net"), expect(dead_code, reason = "there is no fleet"))]
@@ -18,7 +19,7 @@ use crate::node::FleetError;
 /// The name of the file in the data directory.
 pub(crate) const FILE: &str = "machines";
 /// The first byte of the file.
-pub(crate) const VERSION: u8 = 1;
+const VERSION: u8 = 1;
 
 /// A node that is or was in the fleet. Times are in microseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,9 @@ pub(crate) struct Machine {
     pub(crate) address: Option<SocketAddr>,
     /// `None` if it was never connected with this node.
     pub(crate) last_seen: Option<u64>,
+    /// The encoding of this type is released, so a client of the control socket does not get this.
+    #[serde(skip)]
+    pub(crate) is_keeper: bool,
 }
 
 /// The place of a machine in the fleet.
@@ -54,16 +58,52 @@ pub(crate) enum Standing {
 impl Machine {
     pub(crate) fn new(node: NodeId, standing: Standing) -> Self {
         let (member_until, name, version, address, last_seen) = Default::default();
-        Self { node, standing, member_until, name, version, is_old: false, address, last_seen }
+        Self {
+            node,
+            standing,
+            member_until,
+            name,
+            version,
+            is_old: false,
+            address,
+            last_seen,
+            is_keeper: false,
+        }
+    }
+
+    /// Its standing, in the words of the guides.
+    pub(crate) fn role(&self) -> &'static str {
+        match self.standing {
+            Standing::Founder => "founder",
+            Standing::Administrator => "administrator",
+            Standing::Member if self.member_until.is_some() => "short-lived member",
+            Standing::Member => "member",
+            Standing::Reader => "reader",
+            Standing::Left | Standing::Gone => "none",
+        }
     }
 }
 
 /// The list in a data directory.
 pub(crate) fn load(data_dir: &Path) -> Vec<Machine> {
     match std::fs::read(data_dir.join(FILE)).unwrap_or_default().split_first() {
-        Some((&VERSION, list)) => postcard::from_bytes(list).unwrap_or_default(),
+        Some((&VERSION, list)) => {
+            let (mut machines, rest): (Vec<Machine>, _) =
+                postcard::take_from_bytes(list).unwrap_or_default();
+            let keepers: Vec<NodeId> = postcard::from_bytes(rest).unwrap_or_default();
+            for machine in &mut machines {
+                machine.is_keeper = keepers.contains(&machine.node);
+            }
+            machines
+        }
         _ => Vec::new(),
     }
+}
+
+/// The contents of the file.
+pub(crate) fn encode(machines: &[Machine]) -> postcard::Result<Vec<u8>> {
+    let keepers: Vec<_> = machines.iter().filter(|it| it.is_keeper).map(|it| it.node).collect();
+    postcard::to_extend(&(machines, keepers), vec![VERSION])
 }
 
 /// The node of a data directory that is in no fleet, and so has no list.
@@ -98,6 +138,21 @@ pub(crate) fn resolve(text: &str, machines: &[Machine]) -> Result<NodeId, FleetE
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_file_has_the_keepers_and_is_shared_with_the_release_without_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let loaded = |bytes: &[u8]| {
+            std::fs::write(directory.path().join(FILE), bytes).unwrap();
+            load(directory.path())
+        };
+        let released = vec![Machine::new(NodeId::from_bytes([1; 32]), Standing::Member)];
+        let current = vec![Machine { is_keeper: true, ..released[0].clone() }];
+        let bytes = encode(&current).unwrap();
+        assert_eq!(loaded(&bytes), current);
+        assert_eq!(loaded(&postcard::to_extend(&released, vec![VERSION]).unwrap()), released);
+        assert_eq!(postcard::from_bytes(&bytes[1..]), Ok(released));
+    }
 
     #[test]
     fn a_machine_cannot_take_the_place_of_another_by_its_name() {

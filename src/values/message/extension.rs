@@ -6,7 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LabelMessage, ListingMessage, Message, RetractionMessage, SharingMessage};
+use super::{
+    KeepingMessage, LabelMessage, ListingMessage, Message, RetractionMessage, SharingMessage,
+};
 use crate::stream::protocol::StreamMessage;
 
 /// The first protocol version that has [`Extension`]s.
@@ -38,11 +40,13 @@ pub(crate) enum Extension {
     Sharing(SharingMessage),
     /// The exchange of labels, or a request for an answer with one.
     Labels(LabelMessage),
+    /// A member hands its answers over to a keeper.
+    Keeping(KeepingMessage),
 }
 
 impl Extension {
     /// The number of variants. A receiver skips a frame with a later one.
-    pub(crate) const KINDS: u32 = 7;
+    pub(crate) const KINDS: u32 = 8;
 
     /// The first protocol version that has this message.
     pub(crate) fn since(&self) -> u16 {
@@ -52,7 +56,7 @@ impl Extension {
             | Self::Stream(_)
             | Self::Retractions(_)
             | Self::Listing(_) => EXTENDED_PROTOCOL,
-            Self::Sharing(_) | Self::Labels(_) => SHARING_PROTOCOL,
+            Self::Sharing(_) | Self::Labels(_) | Self::Keeping(_) => SHARING_PROTOCOL,
         }
     }
 }

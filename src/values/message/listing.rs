@@ -41,3 +41,29 @@ pub(crate) enum ListingMessage {
     /// The response.
     Listed { ask: AskId, listing: Listing },
 }
+
+/// A message by which a member that is about to stop learns whether a keeper has its answers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum KeepingMessage {
+    /// The sender is a keeper. Sent once per connection.
+    Keeper,
+    /// Asks a keeper to copy the sender's log up to `length` now. Repeated while the sender waits.
+    HandOver { length: u64 },
+    /// The response.
+    Progress(KeepingProgress),
+}
+
+/// How far a keeper has copied the answers before position `length` of a member's log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeepingProgress {
+    pub(crate) length: u64,
+    /// Whether it knows all of them. Until then the counts may grow.
+    pub(crate) is_listed: bool,
+    /// Answers that it has yet to check or copy, and their bytes.
+    pub(crate) waiting: u64,
+    pub(crate) bytes: u64,
+    /// Those of `waiting` that its disk has refused.
+    pub(crate) unstored: u64,
+    /// Answers that it has given up: they do not fit its budget, or could not be fetched.
+    pub(crate) left_out: u64,
+}

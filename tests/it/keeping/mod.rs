@@ -4,6 +4,7 @@
 mod keepers;
 mod repair;
 mod retractions;
+mod runners;
 mod trust;
 
 use std::fs;

@@ -85,15 +85,23 @@ fn check_multicast(findings: &mut Findings, config: &Config, addresses: &[Socket
     findings.warn("multicast", what, "list their addresses under `peers` in config.toml");
 }
 
+/// A machine's name, and whether it is a keeper.
+fn title(machine: &Machine) -> String {
+    match &machine.in_fleet {
+        Some(role) if role.is_keeper => format!("the keeper {}", name(machine)),
+        _ => name(machine),
+    }
+}
+
 fn check_peers(findings: &mut Findings, Running { status, machines, .. }: &Running) {
     let Some((own, peers)) = machines.split_first() else { return };
     let is_alive = |peer: &&Machine| peer.state == PeerState::Alive;
     let alive = peers.iter().filter(is_alive).count();
     match peers.len() {
-        0 => findings.ok("fleet", "no other machine has joined"),
+        0 => findings.ok("fleet", "no other machine is connected or expected"),
         all => findings.ok("fleet", format!("{alive} of {all} other machines respond")),
     }
-    let away: Vec<_> = peers.iter().filter(|peer| !is_alive(peer)).map(name).collect();
+    let away: Vec<_> = peers.iter().filter(|peer| !is_alive(peer)).map(title).collect();
     if !away.is_empty() {
         let remedy = "start their nodes, and let their ports through the firewall; \
                       `evalmesh peers expel` removes a machine that is gone";
@@ -101,6 +109,14 @@ fn check_peers(findings: &mut Findings, Running { status, machines, .. }: &Runni
         for refused in &status.refused {
             let what = format!("{}: {}", refused.address, refused.reason);
             findings.warn("fleet", what, "check the address, and `peers` in config.toml");
+        }
+    }
+    for peer in peers {
+        let problems = peer.summary.iter().flat_map(|summary| &summary.problems);
+        // This node still works, so the fault of another is a warning here.
+        for fault in problems.filter(|problem| problem.is_fault) {
+            let what = format!("{} is failing: {}", title(peer), fault.what);
+            findings.warn("fleet", what, format!("run `evalmesh doctor` on {}", name(peer)));
         }
     }
     if alive == 0 {

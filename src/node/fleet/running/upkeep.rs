@@ -39,7 +39,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl MachineList {
     /// Notes what a connected peer has said about itself.
     pub(in crate::node) fn note(&self, sighting: Sighting) {
-        let Sighting { node, role, name, build, is_old, address, silent_for } = sighting;
+        let Sighting { node, role, name, build, is_old, is_keeper, address, silent_for } = sighting;
         let mut known = lock(&self.known);
         let machine = known.entry(node).or_insert_with(|| Machine::new(node, Standing::Member));
         if role == Role::Reader {
@@ -49,6 +49,7 @@ impl MachineList {
         machine.name = name.or(machine.name.take());
         machine.version = build.or(machine.version.take()).filter(|_| !is_old);
         (machine.is_old, machine.address) = (is_old, address);
+        machine.is_keeper = is_keeper;
         let silent_for = u64::try_from(silent_for.as_micros()).unwrap_or(u64::MAX);
         machine.last_seen = Some(unix_micros().saturating_sub(silent_for));
     }
@@ -140,11 +141,9 @@ impl Node {
             || !saved.0.iter().map(timeless).eq(list.iter().map(timeless));
         if is_due && let Some(directory) = &self.inner.data_dir {
             *saved = (list.clone(), now);
-            let written = postcard::to_extend(&list, vec![machines::VERSION])
-                .map_err(std::io::Error::other)
-                .and_then(|it| {
-                    private_files::replace_durably(&directory.join(machines::FILE), &it)
-                });
+            let written = machines::encode(&list).map_err(std::io::Error::other).and_then(|it| {
+                private_files::replace_durably(&directory.join(machines::FILE), &it)
+            });
             if let Err(error) = written {
                 debug!(%error, "the list of machines cannot be saved");
             }
