@@ -79,6 +79,7 @@ class Page(unittest.TestCase):
         url = alpha.json("dashboard")["url"]
         self.page.goto(url)
         self.has("#machines", HOSTILE)
+        self.has("#machines", "founder")
         self.has("#tiles", "3 of 3")
         expect(self.page.locator("#running pre")).to_have_text("<b>ok</b>\n2%")
         self.has("#misses", "changed: <img src=x onerror=alert(1)>.txt")

@@ -14,6 +14,14 @@ const ACCESSES = {
   Directory: "listed", Names: "listed", Glob: "searched", Tree: "searched", External: "used",
   Reply: "asked", Type: "looked for", Absent: "looked for",
 };
+const ROLES = {
+  founder: "made the fleet, and names its administrators",
+  administrator: "can expel machines and withdraw any answer",
+  member: "uses and supplies answers",
+  "short-lived member": "supplies answers for a limited time, such as a CI runner",
+  reader: "uses answers, but supplies none",
+  keeper: "stores a copy of all members' answers",
+};
 const MAX_CLOCK_OFFSET_MS = 30_000;
 const OUTPUT_LINES = 8;
 const RETRY_MS = 2000;
@@ -152,12 +160,24 @@ function machineName(node) {
   return data.machines?.find((machine) => machine.node === node)?.name ?? node.slice(0, 10);
 }
 
-function machineState({ state, summary, is_reader, clock_offset_ms: offset }) {
+function machineState({ state, summary, clock_offset_ms: offset }) {
   if (state === "away") return ["", "away"];
   if (state !== "alive") return ["warn", "not responding"];
-  if (!summary) return ["good", is_reader ? "reader" : "connected"];
+  if (!summary) return ["good", "connected"];
   if (Math.abs(offset) > MAX_CLOCK_OFFSET_MS) return ["warn", "its clock differs"];
   return health(summary);
+}
+
+function role({ in_fleet: it }) {
+  if (!it) return "–";
+  const word = (text) => Object.assign(el("span", "", text), { title: ROLES[text] ?? "" });
+  return it.is_keeper ? [word(it.role), ", ", word("keeper")] : word(it.role);
+}
+
+function lastSeen({ state, in_fleet: it }) {
+  if (state === "alive") return "now";
+  if (!it) return "–";
+  return it.last_seen === null ? "never" : age(it.last_seen);
 }
 
 function machines([own, ...peers]) {
@@ -171,10 +191,15 @@ function machines([own, ...peers]) {
   };
   const name = (machine) => [el("b", "", machine.name ?? machine.node.slice(0, 10)),
     machine.is_local ? el("span", "faint optional", " this machine") : null];
+  const label = (machine) => machine.in_fleet?.label;
+  const hasLabels = [own, ...peers].some(label);
   return [
     table([
       ["Name", "name", name],
+      ["Role", "optional", role],
+      ...(hasLabels ? [["Label", "optional", label]] : []),
       ["State", "", state],
+      ["Last seen", "optional", lastSeen],
       ["Running", "number optional", known((it) => count(it.running))],
       ["Hit rate, 24 h", "number optional", known((it) => hitRate(it.last_day))],
       ["Saved, 24 h", "number", known((it) => duration(it.last_day.saved_ms))],
@@ -242,6 +267,8 @@ async function showAnswer(id) {
 
 function answer(it) {
   const row = (term, ...value) => [el("dt", "", term), el("dd", "", ...value)];
+  // Runners that have ended are not among the machines, and hold nothing any more.
+  const holders = it.holders.filter((id) => data.machines?.some(({ node }) => node === id) ?? true);
   const more = it.input_count - it.inputs.length;
   const upstream = it.upstream.map((id) => el("div", "", link({ id, name: id.slice(0, 10) })));
   return [
@@ -249,7 +276,7 @@ function answer(it) {
       row("Call", el("code", "", it.name || it.kind)),
       row("Result", `${it.status}, after ${duration(it.took_ms)}`),
       row("Producer", `${machineName(it.producer)}, ${age(it.at)}`),
-      row("Holders", ["this machine", ...it.holders.map(machineName)].join(", ")),
+      row("Holders", ["this machine", ...holders.map(machineName)].join(", ")),
       upstream.length > 0 ? row("Used", upstream) : null,
       row("Output", el("code", "", `evalmesh get ${it.id}`))),
     // The name of an input may go on after a NUL, with details that are not for people.
