@@ -109,6 +109,7 @@ fn stage_of(KeeperStatus { name, state }: &KeeperStatus) -> Stage {
     let keeper = format!("the keeper {name}");
     match state {
         KeeperState::Silent => Stage::Failed(format!("{keeper} does not respond")),
+        KeeperState::OtherLabel => Stage::Failed(format!("{keeper} takes only those of its label")),
         // It copies a few answers within the grace period all the same.
         KeeperState::TooOld => {
             Stage::Stuck(format!("{keeper} runs an older version, which does not confirm them"))

@@ -7,6 +7,7 @@ use crate::fabric::{ExtendedInput, Liveness};
 use crate::message::KeepingProgress;
 use crate::node::Node;
 use crate::node::driver::Driver;
+use crate::request::Accept;
 
 /// The state of a hand-over of the answers before position `length` of this node's log.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -29,6 +30,8 @@ pub(crate) enum KeeperState {
     Asked,
     Reported(KeepingProgress),
     Silent,
+    /// It takes only answers with its label, which this node lacks.
+    OtherLabel,
     /// Its release copies answers, but does not say how far it is.
     TooOld,
 }
@@ -48,6 +51,9 @@ impl Node {
             let status = |keeper| KeeperStatus {
                 name: names.remove(&keeper).unwrap_or_else(|| keeper.short()),
                 state: match fabric.progress_of(keeper, length) {
+                    _ if !fabric.members().is_source(keeper, &Accept::Members, me) => {
+                        KeeperState::OtherLabel
+                    }
                     _ if fabric.liveness(clock.now(), keeper) == Liveness::Dead => {
                         KeeperState::Silent
                     }

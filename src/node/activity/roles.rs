@@ -32,7 +32,7 @@ impl Node {
         let roles = machines.map(|machine| MachineRole {
             node: Hex(machine.node),
             role: machine.role().to_owned(),
-            label: None,
+            label: members.label(machine.node).map(|label| label.to_string()),
             is_keeper: machine.is_keeper,
             is_lasting: members.is_lasting_member(machine.node),
             last_seen: machine.last_seen.map(|micros| micros / 1_000_000),

@@ -128,3 +128,16 @@ fn a_node_finds_its_inviter_by_name_and_warns_when_it_reaches_nobody() {
     assert!(doctor(&laptop).contains("not connected: the keeper server"), "{}", doctor(&laptop));
     assert!(laptop.ok(&["peers", "--all", "--json"]).0.contains("\"keeper\":true"));
 }
+
+#[test]
+fn a_label_is_shown_and_its_keeper_confirms_no_other_answers() {
+    let desk = Machine::new("");
+    let keeper = Machine::new(KEEPER);
+    keeper.join(&desk, &["--label", "nightly"]);
+    wait_for("the keeper and its label", || {
+        let peers = desk.ok(&["peers"]).0;
+        peers.contains("member, keeper") && peers.contains("nightly")
+    });
+    let told = desk.ok(&["stop"]).1;
+    assert!(told.contains("takes only those of its label"), "{told}");
+}
