@@ -86,21 +86,21 @@ impl<I: Eval> Memo<I> {
         answer: &Answer,
     ) -> Result<Recorded, LedgerError> {
         // `Observation` is the metadata of any recorded reply, whatever its class.
-        let metadata = Observation {
+        let mut metadata = Observation {
             request: id,
             kind: request.kind(),
             class: request.class.clone(),
-            // The current time, moved forward if the reply must supersede one with a later
-            // timestamp.
-            observed_at: self.recorder.cassette().observed_at(id, &request.class, (self.clock)()),
+            observed_at: (self.clock)(),
             // `Memo` does not track which files or other answers an evaluation has read.
             trace: None,
             upstream: Vec::new(),
         };
+        let mut reply = answer.reply.clone();
+        self.recorder.cassette().date(&mut metadata, &mut reply.facts);
         let (done, recorded) = oneshot::channel();
         // The reply is recorded even if the caller drops this future.
         self.recorder
-            .observe(metadata, &answer.reply, self.producer, move |result| drop(done.send(result)));
+            .observe(metadata, &reply, self.producer, move |result| drop(done.send(result)));
         recorded.await.unwrap_or(Err(LedgerError::Closed))
     }
 }

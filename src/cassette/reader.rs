@@ -17,7 +17,8 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use crate::id::{ContentId, Digest};
 use crate::ledger::{LedgerReader, ReadError, Recovery};
 use crate::membership::Trust;
-use crate::record::Record;
+use crate::record::{Observation, Record};
+use crate::reply::Facts;
 use crate::request::{Accept, Class};
 
 use super::health::Health;
@@ -146,6 +147,13 @@ impl Cassette {
             if *class == Class::Observed { self.inner.index.latest_timestamp(&id) } else { Ok(0) };
         // If the disk fails, the new record cannot be written anyway.
         latest.map_or(now, |latest| now.max(latest.saturating_add(1)))
+    }
+
+    /// Turns the present time in the metadata of a new record into its [`Self::observed_at`].
+    pub(crate) fn date(&self, metadata: &mut Observation, facts: &mut Facts) {
+        let now = metadata.observed_at;
+        metadata.observed_at = self.observed_at(metadata.request, &metadata.class, now);
+        facts.note_postdating(now, metadata.observed_at);
     }
 
     /// Marks the answer to `id` in ledger entry number `seq` as lost, so that lookups skip it.

@@ -168,8 +168,14 @@ impl Node {
         };
         let found: Vec<_> = self.run_blocking(find).await?.into_iter().collect();
         let ids = found.iter().map(|(id, _)| *id).collect();
-        let (signed, saved) =
-            if may_sign { self.withdraw(found.clone()).await? } else { (BTreeSet::new(), Ok(())) };
+        // If this clock is ahead, members date their next answer just after the signed retraction.
+        // That must also be after the one in the ledger.
+        let now = self.unix_micros();
+        let (signed, saved) = if may_sign {
+            self.withdraw(found.clone(), now).await?
+        } else {
+            (BTreeSet::new(), Ok(()))
+        };
         // Peers would apply the retraction of another producer's answer to an equal one that this
         // node computes next.
         let (cassette, me) = (self.cassette().clone(), self.id());
@@ -181,7 +187,8 @@ impl Node {
         };
         let unsigned = self.run_blocking(only_own).await?;
         for batch in found.chunks(RETRACTION_BATCH) {
-            try_join_all(batch.iter().map(|(id, answer)| self.retract(*id, *answer))).await?;
+            try_join_all(batch.iter().map(|(id, answer)| self.retract_at(*id, *answer, now)))
+                .await?;
         }
         if !unsigned.is_empty() {
             // The fabric, the node's protocol state machine, tells the peers.
@@ -195,8 +202,9 @@ impl Node {
     async fn withdraw(
         &self,
         answers: Vec<AnswerKey>,
+        now: u64,
     ) -> Result<(BTreeSet<AnswerKey>, io::Result<()>), EvalError> {
-        let (node, now) = (self.clone(), self.unix_micros());
+        let node = self.clone();
         let sign = move || {
             let (cassette, mut signed) = (node.cassette(), Vec::new());
             for answer in answers {

@@ -69,8 +69,8 @@ impl Node {
                 evaluated.reply.facts.host = cassette.labelled_host(&evaluated.reply.facts, now);
                 // If the latest answer wins, this one must be later than all others, whatever the
                 // clock says.
-                let now = cassette.observed_at(id, &resolved.request.class, now);
-                let metadata = Observation::of(id, &resolved, &evaluated, now);
+                let mut metadata = Observation::of(id, &resolved, &evaluated, now);
+                cassette.date(&mut metadata, &mut evaluated.reply.facts);
                 let blob_refs = payloads.iter().map(Blob::blob_ref);
                 let record =
                     Record::observe_with_blobs(metadata, &evaluated.reply, blob_refs, producer);
@@ -110,9 +110,19 @@ impl Node {
     /// this node never serves it again. The retraction is durable when this returns. Unlike
     /// with [`Node::forget`], other nodes are not told.
     pub async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
+        self.retract_at(id, answer, self.unix_micros()).await
+    }
+
+    /// As [`Self::retract`], with the time for its entry in the ledger.
+    pub(super) async fn retract_at(
+        &self,
+        id: ContentId,
+        answer: Digest,
+        now: u64,
+    ) -> Result<(), EvalError> {
         let (done, retracted) = oneshot::channel();
         let done = move |result| drop(done.send(result));
-        self.inner.recorder.retract(id, answer, self.unix_micros(), done);
+        self.inner.recorder.retract(id, answer, now, done);
         retracted.await.map_err(|_| EvalError::Closed)?.map(drop).map_err(ledger_error)
     }
 
@@ -171,14 +181,10 @@ impl Node {
     pub(super) async fn record_with_retry(&self, metadata: Observation, reply: Reply) -> bool {
         loop {
             let (done, recorded) = oneshot::channel();
-            let (node, mut metadata, reply) = (self.clone(), metadata.clone(), reply.clone());
+            let (node, mut metadata, mut reply) = (self.clone(), metadata.clone(), reply.clone());
             let write_record = move || {
                 // As in `record_evaluated`: if the latest answer wins, make this one the latest.
-                metadata.observed_at = node.cassette().observed_at(
-                    metadata.request,
-                    &metadata.class,
-                    metadata.observed_at,
-                );
+                node.cassette().date(&mut metadata, &mut reply.facts);
                 let done = move |result| drop(done.send(result));
                 node.inner.recorder.observe(metadata, &reply, node.id(), done);
                 Ok(())

@@ -13,6 +13,7 @@
 //! encoding. So equal records must have equal bytes. Never reorder the fields: a new format needs a
 //! new version byte.
 
+mod age;
 mod trace;
 
 use std::time::Duration;
@@ -129,9 +130,10 @@ pub struct Record {
     pub files: Vec<FileRef>,
     /// How long it ran.
     pub duration: Duration,
-    /// Unused. Kept because it is part of the encoding.
+    /// Not for callers. If `observed_at` was moved forward, it holds the real time.
     pub fuel: Option<u64>,
-    /// When it ended, in microseconds since 1970.
+    /// When it ended, in microseconds since 1970. It is moved past the records and retractions that
+    /// this one replaces, if a wrong clock has dated those later.
     pub observed_at: u64,
     /// The node that observed it.
     pub producer: NodeId,
@@ -201,7 +203,7 @@ impl Record {
     #[must_use]
     pub fn began_at(&self) -> u64 {
         let took = u64::try_from(self.duration.as_micros()).unwrap_or(u64::MAX);
-        self.observed_at.saturating_sub(took)
+        self.made_at().saturating_sub(took)
     }
 
     /// Whether the id of its question must not be told to other nodes.
@@ -325,7 +327,7 @@ impl Record {
                 .collect(),
             facts: Facts {
                 duration: self.duration,
-                fuel: self.fuel,
+                fuel: self.counted_fuel(),
                 host: self.host.clone(),
                 evaluator: self.evaluator.clone(),
             },
@@ -365,7 +367,7 @@ impl Record {
 mod tests {
     use super::*;
 
-    fn record() -> Record {
+    pub(super) fn record() -> Record {
         let metadata = Observation {
             request: ContentId::of(b"x"),
             kind: "k".parse().expect("a name"),

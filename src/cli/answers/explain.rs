@@ -96,7 +96,7 @@ fn record_text(
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{name:<11}{value}");
     };
-    let ago = unix_micros().saturating_sub(record.observed_at) / 1_000_000;
+    let ago = unix_micros().saturating_sub(record.made_at()) / 1_000_000;
     let ago = humantime::format_duration(std::time::Duration::from_secs(ago));
     line("question", &record.request);
     line("answer", &format_args!("{}, {}", record.status, record.answer()));
@@ -152,7 +152,7 @@ fn record_json(record: &Record, inputs: &[tools::Compared], dependants: &[String
         "program": record.kind.to_string(),
         "class": record.class.to_string(),
         "producer": record.producer.to_string(),
-        "observed_at_us": record.observed_at,
+        "observed_at_us": record.made_at(),
         "took_ms": record.duration.as_secs_f64() * 1e3,
         "upstream": record.upstream.iter().map(|used| used.request.to_string()).collect::<Vec<_>>(),
         "saw": inputs.iter().map(|input| json!({

@@ -90,7 +90,7 @@ fn describe(record: &Record, ran: &Ran, names: &Names) -> (bool, serde_json::Val
         "status": verdict.status,
         "output": verdict.output.to_string(),
         "producer": record.producer.to_string(),
-        "observed_at_us": record.observed_at,
+        "observed_at_us": record.made_at(),
         "same_variables": other_variables.is_none(),
     });
     let colour = match verdict.status {

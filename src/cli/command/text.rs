@@ -24,7 +24,7 @@ pub(super) fn format_duration(time: Duration) -> String {
 
 /// When and on which node a result was recorded, for example `5m ago on 1a2b3c4d5e (desk)`.
 pub(super) fn age_and_node(record: &Record, names: &Names) -> String {
-    let age = unix_micros().saturating_sub(record.observed_at);
+    let age = unix_micros().saturating_sub(record.made_at());
     format!(
         "{} ago on {}",
         format_duration(Duration::from_micros(age)),

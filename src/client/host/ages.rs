@@ -15,9 +15,6 @@ use crate::simulated;
 /// How often the record of a fetched answer is looked for while another answer's is in its place.
 const MAX_POLLS_FOR_TIME: u32 = 20;
 
-/// By how much the clocks of members may differ, as in `evalmesh doctor`.
-const MAX_CLOCK_DIFFERENCE_MICROS: u64 = 30_000_000;
-
 impl Host {
     /// The node's wall clock.
     pub(crate) fn now(&self) -> u64 {
@@ -49,27 +46,32 @@ impl Host {
     }
 
     fn is_recent(&self, record: &Record) -> bool {
-        record.observed_at >= Terms::earliest(self.now(), self.settings.max_age)
-    }
-
-    /// Whether an answer has no known age, because a clock was ahead when it was recorded.
-    pub(crate) async fn is_from_the_future(&self, answer: &Answer) -> Result<bool, EvalError> {
-        Ok(self.time_after(answer).await? > self.now().saturating_add(MAX_CLOCK_DIFFERENCE_MICROS))
+        self.settings.max_age.is_none_or(|max_age| record.is_fresh(self.now(), max_age))
     }
 
     /// The earliest time of an answer that replaces this one. The node may have that already.
     pub(crate) async fn time_after(&self, answer: &Answer) -> Result<u64, EvalError> {
+        Ok(match self.record_or_successor(answer).await? {
+            Some(own) if own.answer() == answer.reply.answer() => own.observed_at.saturating_add(1),
+            Some(successor) => successor.observed_at,
+            None => self.now(),
+        })
+    }
+
+    /// The record of an answer that may have just been fetched, or the one that has replaced it.
+    pub(crate) async fn record_or_successor(
+        &self,
+        answer: &Answer,
+    ) -> Result<Option<Record>, EvalError> {
         let mut preferred = None;
         for _ in 0..MAX_POLLS_FOR_TIME {
             preferred = self.record_of(answer.id).await?;
-            if let Some(record) = &preferred
-                && record.answer() == answer.reply.answer()
-            {
-                return Ok(record.observed_at.saturating_add(1));
+            if preferred.as_ref().is_some_and(|record| record.answer() == answer.reply.answer()) {
+                break;
             }
             self.wait_for_record().await?;
         }
-        Ok(preferred.map_or_else(|| self.now(), |record| record.observed_at))
+        Ok(preferred)
     }
 
     /// Waits a moment for the record of an answer that has just been fetched.

@@ -228,8 +228,8 @@ fn or_else_unknown(differing: Option<Vec<String>>) -> Vec<String> {
     match differing {
         None => vec!["it was never cached with these arguments and settings".to_owned()],
         Some(reasons) if reasons.is_empty() => {
-            let reason = "its answer is too old for --max-age, from a node that is not accepted, \
-                          or for another directory";
+            let reason = "its answer is too old for --max-age, dated in the future, from a node \
+                          that is not accepted, or for another directory";
             vec![reason.to_owned()]
         }
         Some(reasons) => reasons,

@@ -396,10 +396,12 @@ impl Effects for NodeEffects {
         let (recorder, producer) = (self.recorder(), self.signer.node());
         let (len, now) = (evaluated.reply.len(), self.node.unix_micros());
         // For a reproducible class this reads no disk.
-        let now = self.node.cassette().observed_at(id, &resolved.request.class, now);
+        let observed_at = self.node.cassette().observed_at(id, &resolved.request.class, now);
         self.write_or_drop(len, move || {
-            let metadata = Observation::of(id, &resolved, &evaluated, now);
-            recorder.observe(metadata, &evaluated.reply, producer, move |result| {
+            let metadata = Observation::of(id, &resolved, &evaluated, observed_at);
+            let mut reply = evaluated.reply;
+            reply.facts.note_postdating(now, observed_at);
+            recorder.observe(metadata, &reply, producer, move |result| {
                 if let Err(error) = &result {
                     // No warning here: the cassette itself reports a failing disk.
                     debug!(%error, id = %id.short(), "an answer could not be recorded");

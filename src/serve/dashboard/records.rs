@@ -67,7 +67,7 @@ fn describe(record: &Record, arguments: Option<String>) -> Value {
         "name": arguments.or_else(|| title.map(|root| root.name.clone())),
         "status": record.status.to_string(),
         "producer": record.producer.to_string(),
-        "at": record.observed_at / 1_000_000,
+        "at": record.made_at() / 1_000_000,
         "took_ms": millis(record.duration),
     })
 }

@@ -13,7 +13,7 @@ use crate::request::{Class, Terms};
 use crate::tools::Tool;
 use crate::tools::nested::{UsedAnswer, UsedAnswers};
 
-const FROM_THE_FUTURE: &str = "runs for each call, because an answer with a `max_age` is dated in \
+const FROM_THE_FUTURE: &str = "runs again, because an answer with a `max_age` is dated in \
     the future; `evalmesh doctor` names the members whose clocks differ";
 
 /// What a lookup finds out about a recorded reply.
@@ -22,9 +22,10 @@ pub(super) enum Verdict {
     Usable,
     /// It is older than the tool allows.
     TooOld,
-    /// A nested call would not give the answer that it was made from.
+    /// A nested call would not give the answer that it was made from, or its date is wrong. Only an
+    /// answer with a later date will do.
     Outdated,
-    /// It cannot be known how old it is, or what a nested call would give.
+    /// It cannot be known what a nested call would give.
     Uncheckable,
 }
 
@@ -59,14 +60,16 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         if is_fresh { self.judge_recent(answer, asked).await } else { Ok(Verdict::TooOld) }
     }
 
-    /// As [`Self::judge`], for a reply that is known to be recent enough.
+    /// As [`Self::judge`], for a reply whose date is known to be recent enough.
     pub(super) async fn judge_recent(
         &self,
         answer: &Answer,
         asked: &Asked,
     ) -> Result<Verdict, EvalError> {
-        if self.host.age_limit().is_some() && Box::pin(self.has_no_age(answer)).await? {
-            return Ok(Verdict::Uncheckable);
+        let max_age = self.host.age_limit();
+        let earliest = Terms::earliest(asked.began, max_age);
+        if max_age.is_some() && Box::pin(self.is_misdated(answer, earliest)).await? {
+            return Ok(Verdict::Outdated);
         }
         let reply = &answer.reply;
         if reply.files.is_empty() {
@@ -76,12 +79,15 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Box::pin(self.check_calls(reply, asked.began, asked.may_run)).await
     }
 
-    async fn has_no_age(&self, answer: &Answer) -> Result<bool, EvalError> {
-        let has_no_age = self.host.is_from_the_future(answer).await?;
-        if has_no_age {
+    /// Whether an answer may be from before `earliest`, although its date is not. A node compares
+    /// only dates, since it has to find the latest answer.
+    async fn is_misdated(&self, answer: &Answer, earliest: u64) -> Result<bool, EvalError> {
+        let Some(record) = self.host.record_or_successor(answer).await? else { return Ok(false) };
+        if record.age(self.host.now()).is_none() {
             self.checked_identity()?.warn_once(FROM_THE_FUTURE);
+            return Ok(true);
         }
-        Ok(has_no_age)
+        Ok(record.is_postdated() && record.made_at() < earliest)
     }
 
     /// The digest of the answer to a question, unless it or one that it was made from has been
@@ -131,7 +137,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             found = self.host.answer_on_terms(used.id, used.accept, terms).await?;
         }
         if let Some(found) = found.as_ref().filter(|_| used.max_age.is_some() && now > 0)
-            && self.has_no_age(found).await?
+            && self.is_misdated(found, not_before).await?
         {
             return Ok(None);
         }

@@ -1,5 +1,6 @@
 //! Async agents on a simulated fleet.
 
+mod clocks;
 mod failures;
 mod faults;
 mod generated;

@@ -159,7 +159,7 @@ fn record_json(record: &Record) -> Value {
             "bytes": file.data.len,
         })).collect::<Vec<_>>(),
         "duration_us": u64::try_from(record.duration.as_micros()).unwrap_or(u64::MAX),
-        "fuel": record.fuel,
+        "fuel": record.counted_fuel(),
         "observed_at": format_time(record.observed_at),
         "producer": record.producer.to_string(),
         "host": record.host,

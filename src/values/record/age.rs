@@ -1,0 +1,95 @@
+//! How old a record is. Times are in microseconds since 1970.
+//!
+//! `Record::observed_at` orders the answers and retractions of a question. So a node *postdates* a
+//! new record that would not be the latest by its own clock, because another clock was ahead. Such
+//! a record also has the real time, from which its age counts.
+//!
+//! The encoding of records cannot grow, so that time is in `fuel`, which no release interprets.
+
+#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes ask for ages"))]
+
+use std::time::Duration;
+
+use super::Record;
+use crate::reply::Facts;
+
+/// By how much the clocks of members may differ, as in `evalmesh doctor`.
+const MAX_CLOCK_DIFFERENCE: u64 = 30_000_000;
+/// A record that is moved by less does not count as postdated.
+const MIN_POSTDATING: u64 = 100_000;
+/// A time in 2001. Smaller numbers in `fuel` are the steps that release da30a29 counted.
+const EARLIEST_TIME: u64 = 1_000_000_000_000_000;
+
+impl Record {
+    /// How old the record is at `now`. `None` if its time is not believable: it is in the future by
+    /// more than clocks may differ, so the record may have any age.
+    pub(crate) fn age(&self, now: u64) -> Option<Duration> {
+        let made_at = self.made_at();
+        let is_believable = made_at <= now.saturating_add(MAX_CLOCK_DIFFERENCE);
+        is_believable.then(|| Duration::from_micros(now.saturating_sub(made_at)))
+    }
+
+    /// Whether the record is known to be at most `max_age` old at `now`.
+    pub(crate) fn is_fresh(&self, now: u64, max_age: Duration) -> bool {
+        self.age(now).is_some_and(|age| age <= max_age)
+    }
+
+    /// What the producer's clock showed when it made the record.
+    pub(crate) fn made_at(&self) -> u64 {
+        let real_time = self.fuel.filter(|time| *time >= EARLIEST_TIME);
+        real_time.map_or(self.observed_at, |time| time.min(self.observed_at))
+    }
+
+    pub(crate) fn is_postdated(&self) -> bool {
+        self.made_at() < self.observed_at
+    }
+
+    /// `fuel`, unless it is a time.
+    pub(crate) fn counted_fuel(&self) -> Option<u64> {
+        self.fuel.filter(|fuel| *fuel < EARLIEST_TIME)
+    }
+}
+
+impl Facts {
+    /// Keeps the real time `now` for the record of these facts, if that is dated later.
+    pub(crate) fn note_postdating(&mut self, now: u64, observed_at: u64) {
+        if observed_at.saturating_sub(now) >= MIN_POSTDATING {
+            self.fuel = Some(now.max(EARLIEST_TIME));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::tests::record;
+
+    const NOW: u64 = 2 * EARLIEST_TIME;
+    const SECOND: u64 = 1_000_000;
+
+    #[test]
+    fn an_age_counts_from_the_producers_clock_unless_that_is_ahead() {
+        let next_hour = NOW + 3600 * SECOND;
+        for (clock, observed_at, seconds) in [
+            (NOW - 5 * SECOND, NOW - 5 * SECOND, Some(5)),
+            (NOW + 30 * SECOND, NOW + 30 * SECOND, Some(0)),
+            (next_hour, next_hour, None),
+            (NOW - 5 * SECOND, next_hour, Some(5)),
+            (0, NOW, Some(EARLIEST_TIME / SECOND)),
+        ] {
+            let mut facts = Facts::default();
+            facts.note_postdating(clock, observed_at);
+            let record = Record { observed_at, fuel: facts.fuel, ..record() };
+            assert_eq!(record.age(NOW), seconds.map(Duration::from_secs), "{clock} {observed_at}");
+            assert_eq!(record.is_fresh(NOW, Duration::from_secs(2)), seconds == Some(0));
+            assert_eq!(record.reply_with([]).facts.fuel, None);
+        }
+    }
+
+    #[test]
+    fn counted_fuel_is_no_time() {
+        let record = Record { observed_at: NOW, fuel: Some(12_345), ..record() };
+        assert!(!record.is_postdated());
+        assert_eq!(record.counted_fuel(), Some(12_345));
+    }
+}
