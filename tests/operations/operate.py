@@ -417,6 +417,18 @@ class Watching(unittest.TestCase):
         calls = machine.json("status")["calls"]["kinds"]["build-cache"]
         self.assertEqual((calls["hits"], calls["misses"]), (1, 1))
 
+    def test_metrics_come_in_the_format_that_is_asked_for(self):
+        machine = Machine(self)
+        token = re.search(r"credentials: '(\w+)'", machine.run("metrics", "--scrape-config"))[1]
+        self.assertTrue(machine.get("/metrics", token)[1].endswith("# EOF\n"))
+        classic = machine.get("/metrics", token, accept="text/plain;version=0.0.4")[1]
+        self.assertNotIn("# EOF", classic)
+        types = dict(re.findall(r"^# TYPE (\w+) (\w+)$", classic, re.MULTILINE))
+        self.assertEqual(types["evalmesh_hits_total"], "counter")
+        self.assertEqual(list(types), re.findall(r"^# HELP (\w+)", classic, re.MULTILINE))
+        for sample in re.findall(r"^\w+", classic, re.MULTILINE):
+            self.assertIn(types.get(sample), ("counter", "gauge"), sample)
+
     def test_routes_need_their_own_token_and_this_host(self):
         machine = Machine(self)
         scraper = re.search(r"credentials: '(\w+)'", machine.run("metrics", "--scrape-config"))[1]

@@ -6,6 +6,7 @@
 //! Invariants: no route changes the node. Requests under another host's name, or made by another
 //! site, are refused. The script puts data into the page only as text.
 
+mod metrics;
 mod records;
 
 use hyper::body::Incoming;
@@ -23,7 +24,6 @@ use crate::serve::door::{Body, Purpose, http};
 pub(crate) const PAGE: &str = "/dashboard/";
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// The name, type and content of each file of the page.
 const FILES: [(&str, &str, &str); 5] = [
@@ -66,8 +66,7 @@ impl Dashboard {
         } else if request.method != Method::GET && request.method != Method::HEAD {
             text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD")
         } else {
-            let token = http::bearer(&request.headers).unwrap_or_default();
-            self.get(request.uri.path(), token).await.unwrap_or_else(|error| {
+            self.get(request.uri.path(), &request.headers).await.unwrap_or_else(|error| {
                 let is_missing = matches!(error, EvalError::NotHeld { .. });
                 let status = if is_missing {
                     StatusCode::NOT_FOUND
@@ -83,7 +82,7 @@ impl Dashboard {
         response
     }
 
-    async fn get(&self, path: &str, token: &str) -> Result<Response<Body>, EvalError> {
+    async fn get(&self, path: &str, headers: &HeaderMap) -> Result<Response<Body>, EvalError> {
         if path == "/health" {
             // It needs no token, so it gives no details.
             let overview: Overview =
@@ -97,12 +96,14 @@ impl Dashboard {
             return Ok(http::whole(StatusCode::OK, kind, *content));
         }
         let purpose = if name.is_some() { Purpose::Dashboard } else { Purpose::Metrics };
-        if !purpose.admits(token, &self.secret) {
+        if !purpose.admits(http::bearer(headers).unwrap_or_default(), &self.secret) {
             return Ok(text(StatusCode::UNAUTHORIZED, "missing or invalid token"));
         }
         let value: Value = match name {
             None => {
-                return Ok(http::whole(StatusCode::OK, OPEN_METRICS, self.host.metrics().await?));
+                let format = metrics::Format::accepted_by(headers);
+                let metrics = format.convert(self.host.metrics().await?);
+                return Ok(http::whole(StatusCode::OK, format.content_type(), metrics));
             }
             Some("data/overview") => {
                 self.host.call(calls::activity(&ActivityCall::Overview)).await?
