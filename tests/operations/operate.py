@@ -226,6 +226,26 @@ class Service(unittest.TestCase):
                           f"{data}/background.log"])
         self.assertIn(f"bootstrap gui/{os.getuid()} {agent}", self.calls.read_text())
 
+    def test_launchd_gets_time_to_release_the_old_agent(self):
+        Path(self.machine.env["PATH"], "launchctl").write_text(
+            '#!/bin/sh\n[ "$1" = bootstrap ] || exit 0\n'
+            "for try in 1 2; do [ -e $try ] || { : > $try; exit 5; }; done; : > loaded\n")
+        self.machine.run("service", "install", "--manager", "launchd")
+        self.assertTrue((self.machine.project / "loaded").exists())
+
+    def test_a_bad_configuration_ends_the_restarts(self):
+        printing = ["service", "install", "--print"]
+        unit = dict(re.findall(r"^(\w+)=(.*)", self.machine.run(*printing), re.MULTILINE))
+        agent = plistlib.loads(self.machine.run(*printing, "--manager", "launchd").encode())
+        self.machine.configure("memory = 'plenty'\n")
+        self.assertEqual(self.machine.attempt("up").returncode, 20)
+        name, value = unit["Environment"].split("=")
+        done = self.machine.attempt("up", **{name: value})
+        self.assertEqual(str(done.returncode), unit["RestartPreventExitStatus"])
+        self.assertIn("memory", done.stderr)
+        self.machine.run(*agent["ProgramArguments"][1:], **agent["EnvironmentVariables"])
+        self.assertIn("memory", (self.machine.data / "background.log").read_text())
+
     def test_a_node_says_when_it_is_ready_and_when_it_is_outdated(self):
         program, path = self.machine.home / "evalmesh", self.machine.home / "notify"
         shutil.copy(EVALMESH, program)

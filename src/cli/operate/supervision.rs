@@ -1,15 +1,35 @@
-//! What a node does because it runs for a long time: it tells its supervisor that it is ready, and
-//! notices when its executable is replaced.
+//! What a node does because it runs for a long time: it tells its supervisor that it is ready or
+//! cannot start, and notices when its executable is replaced.
 
 use std::time::Duration;
 
-use tracing::warn;
+use tracing::{error, warn};
 
+use crate::cli::{Failure, exit};
 use crate::node::Node;
 use crate::node::activity::Problem;
 
 /// How often the executable is looked at while no client connects.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Names the service manager. The files of `evalmesh service` set it.
+pub(super) const SUPERVISOR_VAR: &str = "EVALMESH_SUPERVISOR";
+/// The exit code after which systemd does not start the node again: `EX_CONFIG` of `sysexits.h`.
+/// The usual one would not do, since it also stands for a disk that is full or not mounted yet.
+pub(super) const BAD_CONFIGURATION: u8 = 78;
+
+/// Ends a node whose configuration is wrong, in such a way that it is not started again and again.
+pub(super) fn give_up(failure: Failure) -> Result<u8, Failure> {
+    let code = match std::env::var(SUPERVISOR_VAR).as_deref() {
+        Ok("systemd") => BAD_CONFIGURATION,
+        // It tells only success from failure, and restarts after the latter.
+        Ok("launchd") => exit::OK,
+        _ => return Err(failure),
+    };
+    error!("{failure}");
+    error!("the service stays stopped; correct that, and run `evalmesh service install`");
+    Ok(code)
+}
 
 /// Tells systemd that the node answers, as `sd_notify(3)` does.
 #[cfg(target_os = "linux")]

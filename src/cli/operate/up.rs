@@ -20,7 +20,7 @@ use tracing::{error, info, warn};
 
 use crate::cli::logging::{self, LogArgs};
 use crate::cli::names::Whose;
-use crate::cli::operate::supervision::{notify_ready, watch_executable};
+use crate::cli::operate::supervision::{give_up, notify_ready, watch_executable};
 use crate::cli::runtime::stop_signal;
 use crate::cli::serving::{cache, door};
 use crate::cli::{DataDir, Failure, background, exit, fleet, hand_over, note, parse_size, runtime};
@@ -221,7 +221,10 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     }
     let directory = args.data.resolve()?;
     logging::init(&args.log, args.background.then(|| directory.join(background::LOG_FILE)))?;
-    let (builder, has_peers) = configure(args, &directory)?;
+    let (builder, has_peers) = match configure(args, &directory) {
+        Ok(configured) => configured,
+        Err(failure) => return give_up(failure),
+    };
     let invitation = fleet::from_environment()?;
     let runtime = runtime()?;
     let in_foreground = !args.background;

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::cli::background::LOG_FILE;
+use crate::cli::operate::supervision::{BAD_CONFIGURATION, SUPERVISOR_VAR};
 
 pub(super) const UNIT: &str = "evalmesh.service";
 pub(super) const LABEL: &str = "evalmesh";
@@ -66,6 +67,8 @@ Type=notify
 ExecStart={} up{data}
 Restart=on-failure
 RestartSec=5
+RestartPreventExitStatus={BAD_CONFIGURATION}
+Environment={SUPERVISOR_VAR}=systemd
 TimeoutStartSec=10min
 KillMode=mixed
 OOMPolicy=continue
@@ -95,6 +98,7 @@ pub(super) fn launchd(program: &Path, data: &Path) -> Result<String, String> {
     <string>--data</string>{data}
     <string>--log-file</string>{log}
   </array>
+  <key>EnvironmentVariables</key><dict><key>{SUPERVISOR_VAR}</key><string>launchd</string></dict>
   <key>RunAtLoad</key><true/>
   <key>KeepAlive</key><dict><key>SuccessfulExit</key><false/></dict>
 </dict>

@@ -5,6 +5,7 @@ mod files;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
+use std::time::Duration;
 
 use etcetera::BaseStrategy;
 
@@ -12,6 +13,10 @@ use self::files::{LABEL, MARKER, UNIT};
 use crate::cli::{DataDir, Failure, exit, note, print_text};
 use crate::node::config::Config;
 use crate::private_files;
+
+/// How long launchd may take to release a stopped agent. It kills one after 20 seconds.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -189,8 +194,9 @@ impl Place {
     /// Makes the manager read the file and start the node anew. systemd waits until it is ready.
     fn start(self, path: &Path) -> Result<(), Failure> {
         if self == Self::Launchd {
+            let was_loaded = manage(Process::new("launchctl").args(["print", &agent()])).is_ok();
             self.stop()?;
-            return manage(Process::new("launchctl").args(["bootstrap", &domain()]).arg(path));
+            return bootstrap(path, was_loaded);
         }
         self.reload()?;
         self.systemctl(&["enable", UNIT])?;
@@ -207,8 +213,7 @@ impl Place {
     fn stop(self) -> Result<(), Failure> {
         if self == Self::Launchd {
             // This fails if it is not loaded.
-            let agent = format!("{}/{LABEL}", domain());
-            drop(manage(Process::new("launchctl").args(["bootout", &agent])));
+            drop(manage(Process::new("launchctl").args(["bootout", &agent()])));
             return Ok(());
         }
         self.systemctl(&["disable", "--now", UNIT])
@@ -221,6 +226,26 @@ impl Place {
     fn systemctl(self, args: &[&str]) -> Result<(), Failure> {
         manage(Process::new("systemctl").args((self == Self::User).then_some("--user")).args(args))
     }
+}
+
+/// Has launchd load the agent. That fails until the one before it is gone, which may be seconds
+/// after `bootout` has returned.
+fn bootstrap(path: &Path, was_loaded: bool) -> Result<(), Failure> {
+    let attempt = || manage(Process::new("launchctl").args(["bootstrap", &domain()]).arg(path));
+    if was_loaded {
+        for _ in 0..RELEASE_TIMEOUT.as_millis() / RELEASE_POLL_INTERVAL.as_millis() {
+            if attempt().is_ok() {
+                return Ok(());
+            }
+            std::thread::sleep(RELEASE_POLL_INTERVAL);
+        }
+    }
+    attempt()
+}
+
+/// The name of the agent in launchd.
+fn agent() -> String {
+    format!("{}/{LABEL}", domain())
 }
 
 /// The name of this user's session in launchd.
