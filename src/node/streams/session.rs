@@ -312,6 +312,8 @@ impl Node {
     ) -> Result<Answer, EvalError> {
         let opened = self.open_session(name, Caller::Local, false)?;
         let mut patience = Duration::ZERO;
+        // What became of the last peer that was seen to evaluate it.
+        let mut ending = None;
         loop {
             // This joins a flight of this node, if there is one.
             opened.move_to(Location::Here(id, None));
@@ -324,13 +326,29 @@ impl Node {
                 patience = SEARCH_INTERVAL;
                 continue;
             }
-            let Some(peer) = self.find_producer(id, &accept).await else { return Err(miss) };
+            let Some(peer) = self.find_producer(id, &accept).await else {
+                return Err(ending.unwrap_or(miss));
+            };
             opened.move_to(Location::Peer(peer, id));
-            while let Outcome::Metadata(_) = self.call_peer(peer, id, Op::Metadata).await {
-                sleep(SEARCH_INTERVAL).await;
-            }
+            ending = Some(self.until_ended_on(peer, id).await);
             patience = ANNOUNCEMENT_TIME;
         }
+    }
+
+    /// Waits while a peer evaluates a request. Returns the error for the case that no answer comes.
+    async fn until_ended_on(&self, peer: NodeId, id: ContentId) -> EvalError {
+        // Its name is known only while it is connected.
+        let names = self.inspect(|driver| driver.fabric.names()).await.unwrap_or_default();
+        let name = names.get(&peer).map(|it| format!(" ({})", it.replace(char::is_control, " ")));
+        let producer = format!("{}{}", peer.short(), name.unwrap_or_default());
+        let what = loop {
+            match self.call_peer(peer, id, Op::Metadata).await {
+                Outcome::Metadata(_) => sleep(SEARCH_INTERVAL).await,
+                Outcome::Unknown => break "has ended it without an answer",
+                _ => break "has died or cannot be reached",
+            }
+        };
+        EvalError::Failed(format!("the machine that ran it, {producer}, {what}"))
     }
 
     /// Asks all accepted members whether they evaluate a request.

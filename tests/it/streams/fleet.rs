@@ -57,6 +57,21 @@ async fn when_the_producer_dies_the_stream_goes_on_where_it_was_or_says_that_it_
 }
 
 #[tokio::test]
+async fn a_follower_is_told_which_producer_it_has_lost() {
+    let speaker = Speaker::new();
+    let [follower, producer] = fleet([(builder(), MEMBER), (speaker.builder(), MEMBER)]).await;
+    let mut own = producer.ask(speak()).stream();
+    speaker.say("a");
+    expect(&mut own, "a").await;
+    let mut followed = follower.follow(speak().id().unwrap());
+    expect(&mut followed, "a").await;
+    let expected = format!("the machine that ran it, {}", producer.id().short());
+    producer.shutdown();
+    let error = rest(followed).await.end.unwrap_err().to_string();
+    assert!(error.contains(&expected), "{error}");
+}
+
+#[tokio::test]
 async fn wrong_chunks_of_a_peer_are_exposed_by_the_answer_and_never_recorded() {
     let speaker = Speaker::new();
     let faulty = || (granting(speaker.builder(), &["stream.fault"]), MEMBER);
