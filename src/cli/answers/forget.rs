@@ -9,7 +9,9 @@ use super::refuted;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, note, print_text, runtime};
 use crate::client::Host;
+use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
+use crate::membership::Role;
 use crate::node::control::calls;
 use crate::tools::Forget;
 
@@ -65,6 +67,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
 /// Retracts answers and says so. The answers to `question` are fetched if only peers have them.
 async fn retract(node: &Host, what: Forget, question: Option<ContentId>) -> Result<(), Failure> {
     let mut retracted = Vec::new();
+    let mut was_found = false;
     for _ in 0..MAX_ROUNDS {
         let is_held = match question {
             Some(id) => hold(node, id).await?,
@@ -76,6 +79,7 @@ async fn retract(node: &Host, what: Forget, question: Option<ContentId>) -> Resu
         let ids = node.forget(what.clone()).await?;
         // Retracting an observation may uncover an older one on a peer.
         let may_be_more = question.is_some_and(|id| ids.contains(&id));
+        was_found |= is_held || may_be_more;
         retracted.extend(ids);
         if !may_be_more {
             break;
@@ -84,7 +88,34 @@ async fn retract(node: &Host, what: Forget, question: Option<ContentId>) -> Resu
     let count = retracted.len();
     print_text(&format!("{count} answer{} retracted\n", if count == 1 { "" } else { "s" }))?;
     note_reach(node, retracted).await;
-    Ok(())
+    match question {
+        Some(id) if !was_found => check_nobody_holds(node, id).await,
+        _ => Ok(()),
+    }
+}
+
+/// Fails if an answer that could not be fetched may still come back. A retraction names the digest
+/// of its answer, so none can be made in advance.
+async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
+    if let Err(EvalError::NotHeld { why: NotHeld::Retracted, .. }) = node.explain(id).await {
+        return Ok(());
+    }
+    let holders = node.holders(id).await?.nodes;
+    let who = if holders.is_empty() {
+        // A node knows only what members have announced since its own start. Without a fleet, the
+        // call fails.
+        let absent = node.call(calls::absent()).await.unwrap_or_default();
+        if !absent.iter().any(|it| it.role == Role::Member) {
+            return Ok(());
+        }
+        "a member that is away may have it".to_owned()
+    } else {
+        let ids: Vec<_> = holders.iter().map(|holder| holder.node.short()).collect();
+        format!("it is on {}", ids.join(", "))
+    };
+    let message = format!("the answer is not retracted, because no holder can be reached: {who}");
+    let hint = "run this again when `evalmesh peers` shows that machine as connected";
+    Err(Failure::new(exit::NOT_HELD, message, hint))
 }
 
 /// Warns of retractions that other nodes do not obey. Older nodes cannot tell.

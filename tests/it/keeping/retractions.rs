@@ -26,6 +26,26 @@ fn the_founder_withdraws_the_answer_of_another_and_a_colleague_is_told_that_it_c
 }
 
 #[test]
+fn forget_fails_while_the_only_holder_is_away() {
+    let [founder, laptop] = office(["", ""]);
+    let id = laptop.queens(6);
+    assert_eq!(founder.ok(&["forget", &"1".repeat(64)]).0, "0 answers retracted\n");
+    laptop.stop();
+    wait_for("the laptop to be gone", || founder.status()["peers"][0].is_null());
+    let assert_fails = || {
+        let (_, told, code) = founder.home.ran(&["forget", &id]);
+        assert!(code == 13 && told.contains("no holder can be reached"), "{code}: {told}");
+    };
+    assert_fails();
+    // The next node does not know who holds it.
+    founder.stop();
+    assert_fails();
+    laptop.start(&[&founder]);
+    founder.wait_for_peers(1);
+    assert_eq!(founder.ok(&["forget", &id]).0, "1 answer retracted\n");
+}
+
+#[test]
 fn a_retraction_holds_over_absences_restarts_and_a_restore() {
     let [founder, producer, laptop] = office(["", "", ""]);
     let id = producer.picture(400);
