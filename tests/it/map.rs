@@ -86,3 +86,22 @@ fn map_stops_when_its_output_is_closed_although_inputs_may_still_come() {
     while inputs.write_all(b"4\n").is_ok() {}
     assert!(child.wait().expect("it ends").success());
 }
+
+#[test]
+fn a_job_does_not_overwrite_the_output_of_another() {
+    let (home, compress) = (Home::new(), guest("compress"));
+    for (name, text) in [("a", "one"), ("same", "one"), ("other", "two")] {
+        fs::write(home.folder.path(name), text).expect("written");
+    }
+    let pack = |inputs: &[&str]| {
+        let args = ["map", "--stdin", "{}", "--output-dir", "out", &compress, "pack", "z", ":::"];
+        home.ran(&[&args[..], inputs].concat())
+    };
+    let packed = || fs::read(home.folder.path("out/z")).expect("a file");
+    assert_eq!(pack(&["a", "same"]).2, 0);
+    let first = packed();
+    let (_, told, code) = pack(&["a", "other"]);
+    assert!(told.contains(r#""other" failed: "a" has written other bytes to out/z"#), "{told}");
+    assert_eq!((code, packed()), (1, first));
+    assert_eq!(pack(&["other"]).2, 0, "the file of an earlier map is replaced");
+}

@@ -138,6 +138,12 @@ impl Mounts {
         found.min_by_key(|(_, relative)| relative.len())
     }
 
+    /// The files of an answer that lie in no mount.
+    pub(crate) fn outside<'a>(&self, answer: &'a Answer) -> Vec<&'a OutputFile> {
+        let files = answer.reply.files.iter();
+        files.filter(|file| self.find_mount(file.path.as_str()).is_none()).collect()
+    }
+
     /// Writes each file of an answer to its mount, or else to `output_dir`. Returns how many files
     /// were skipped because they have neither.
     pub(crate) fn write(

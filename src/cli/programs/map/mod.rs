@@ -5,6 +5,7 @@
 //! file reads the inputs and prints.
 
 mod command;
+mod outputs;
 mod program;
 mod template;
 

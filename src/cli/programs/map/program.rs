@@ -1,5 +1,6 @@
 //! The jobs of `evalmesh map` for a wasm or GPU program. The node places each of them.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 
+use super::outputs::Outputs;
 use super::template::{fill, has_placeholder};
 use super::{Job, MapArgs, Runner};
 use crate::cli::Failure;
@@ -41,6 +43,7 @@ pub(super) struct Programs<'a> {
     /// With placeholders: the arguments, and the options `--file` that have any.
     arguments: Vec<String>,
     files: Vec<String>,
+    outputs: RefCell<Outputs>,
 }
 
 impl<'a> Programs<'a> {
@@ -75,7 +78,19 @@ impl<'a> Programs<'a> {
         };
         let for_fleet = || tasks_for(workers.iter().map(|(_, offer, _)| offer.jobs));
         let capacity = args.jobs.map_or_else(for_fleet, |jobs| jobs.get().into());
-        Ok(Self { args, node, stored, names, capacity, place, request, mounts, arguments, files })
+        Ok(Self {
+            args,
+            node,
+            stored,
+            names,
+            capacity,
+            place,
+            request,
+            mounts,
+            arguments,
+            files,
+            outputs: RefCell::default(),
+        })
     }
 
     pub(super) async fn close(self) {
@@ -94,6 +109,22 @@ impl<'a> Programs<'a> {
             Some(path) => request.stdin(files::read(Path::new(&fill(path, input)))?),
             None => request,
         })
+    }
+
+    /// Writes the files of a job. Returns how many have no place.
+    fn write_files(&self, input: &str, answer: &Answer) -> Result<usize, Failure> {
+        let Some(template) = self.args.run.printing.output_dir() else {
+            return self.mounts.write(answer, None);
+        };
+        let directory = match template.to_str() {
+            Some(text) => fill(text, input).into(),
+            None => template.to_owned(),
+        };
+        let files = self.mounts.outside(answer);
+        self.outputs.borrow().check(&directory, &files)?;
+        let unwritten = self.mounts.write(answer, Some(&directory))?;
+        self.outputs.borrow_mut().add(input, &directory, &files);
+        Ok(unwritten)
     }
 
     fn name(&self, node: NodeId) -> String {
@@ -133,11 +164,7 @@ impl Runner for Programs<'_> {
 
     fn finish(&self, input: &str, done: Self::Done) -> Result<Job, Failure> {
         let ((is_ok, is_cached), (answer, report, took)) = (Self::judge(&done), done);
-        let directory = self.args.run.printing.output_dir().map(|it| match it.to_str() {
-            Some(text) => fill(text, input).into(),
-            None => it.to_owned(),
-        });
-        let unwritten = self.mounts.write(&answer, directory.as_deref())?;
+        let unwritten = self.write_files(input, &answer)?;
         let reply = &answer.reply;
         let mut stderr =
             reply.stderr.as_ref().and_then(Payload::bytes).cloned().unwrap_or_default();
