@@ -47,6 +47,7 @@ pub(crate) use self::key::locations::is_plain;
 pub(crate) use self::key::question::{NESTED_RUN_VAR, Question};
 pub(crate) use self::key::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
 use self::lookup::cache::{Cache, ListId};
+use self::lookup::download::Downloads;
 pub(crate) use self::lookup::explain;
 use self::lookup::turn::{self, Asked, Turn};
 pub(crate) use self::parts::{PartCache, Tally, Terms, stand_in};
@@ -372,6 +373,7 @@ async fn look_up<'a>(
     on_wait: &dyn Fn(&str),
 ) -> Result<Found<'a>, RunError> {
     let (question, started) = (cache.question, now());
+    cache.downloads = Downloads::before_run(question, policy);
     if policy == Policy::WriteOnly {
         cache.is_verifying = true;
         cache.begin(None).await?;

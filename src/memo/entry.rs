@@ -12,6 +12,8 @@ use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::Evaluated;
 use crate::id::{ContentId, Digest};
+use crate::node::Delay;
+use crate::node::control::calls;
 use crate::reply::{Payload, Reply};
 use crate::request::{Class, Code, Engine, Program, Request};
 
@@ -88,6 +90,12 @@ impl Entry<'_> {
     pub(crate) async fn fresh_answer(&self) -> Result<Option<Answer>, EvalError> {
         let Some(answer) = self.answer().await? else { return Ok(None) };
         Ok(self.host.is_fresh(self.id, answer.reply.answer()).await?.then_some(answer))
+    }
+
+    /// What a lookup that is under way waits for. An older node cannot tell, and the lookup itself
+    /// reports a node that has failed.
+    pub(crate) async fn delay(&self) -> Option<Delay> {
+        self.host.call(calls::delay(self.id, self.host.accepted())).await.unwrap_or_default()
     }
 
     /// Replaces the value.

@@ -23,7 +23,7 @@ use super::{Node, inputs, records};
 use crate::cassette::{Lookup, Memo, Tier};
 use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::{Answer, AnswerFuture, Eval, Origin};
-use crate::fabric::{CallerId, CallerQuestion, Delivery};
+use crate::fabric::{CallerId, CallerQuestion, Delay, Delivery};
 use crate::id::ContentId;
 use crate::message::Topic;
 use crate::record::{Record, Resolved};
@@ -97,6 +97,16 @@ impl Node {
             return Err(EvalError::NotHeld { id, why: NotHeld::Retracted });
         }
         self.look_up_or_fetch(id, accept, terms, Some(TIMEOUT)).await
+    }
+
+    /// What the callers of a question wait for. Without `accept`, the node's own setting holds.
+    pub(super) async fn delay(
+        &self,
+        id: ContentId,
+        accept: Option<Accept>,
+    ) -> Result<Option<Delay>, EvalError> {
+        let accept = accept.unwrap_or_else(|| self.inner.accept.clone());
+        self.inspect(move |driver| driver.fabric.delay(driver.clock.now(), id, accept)).await
     }
 
     async fn look_up_or_fetch(

@@ -94,6 +94,8 @@ pub(crate) use crate::cassette::refutations;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::error::EvalError;
 use crate::fabric::ExtendedInput;
+#[cfg(all(unix, feature = "cli"))]
+pub(crate) use crate::fabric::{Delay, Download};
 use crate::id::NodeId;
 use crate::identity::Identity;
 use crate::request::{Accept, Name};

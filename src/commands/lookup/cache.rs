@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::download::Downloads;
 use super::verdict::{self, Verdict};
 use crate::client::Host;
 use crate::commands::key::input;
@@ -100,6 +101,7 @@ pub(crate) struct Cache<'a> {
     pub(crate) differing_files: BTreeSet<PathBuf>,
     /// Where the command line is kept for the records of answers.
     pub(crate) copies: ArgumentCopies,
+    pub(crate) downloads: Downloads,
 }
 
 impl<'a> Cache<'a> {
@@ -121,6 +123,7 @@ impl<'a> Cache<'a> {
             is_verifying: false,
             differing_files: BTreeSet::new(),
             copies: host.argument_copies(),
+            downloads: Downloads::default(),
         }
     }
 
@@ -171,7 +174,8 @@ impl<'a> Cache<'a> {
         }
         while let Some(state) = self.next_state().await? {
             let entry = self.entry(ANSWER_KIND, state)?;
-            if let Some(crate::eval::Answer { reply, origin, .. }) = entry.fresh_answer().await? {
+            let found = self.downloads.fresh_answer(&entry, &mut self.declined).await?;
+            if let Some(crate::eval::Answer { reply, origin, .. }) = found {
                 if !self.holds(reply.status.is_ok(), &Manifest::parts_of(&reply)).await? {
                     continue;
                 }

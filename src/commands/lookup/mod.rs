@@ -1,6 +1,7 @@
 //! The entries of a command in the memo table: finding, awaiting, storing and explaining them.
 
 pub(super) mod cache;
+pub(super) mod download;
 pub(crate) mod explain;
 pub(super) mod flaky;
 pub(super) mod turn;

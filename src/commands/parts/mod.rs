@@ -36,6 +36,7 @@ use self::store::Store;
 use super::config::part::{PartKind, PartRule};
 use super::key::question::Question;
 use super::lookup::cache::{Cache, Used};
+use super::lookup::download::Downloads;
 use super::reasons::no_part::NoPart;
 use super::reasons::unrecordable::Unrecordable;
 use super::reasons::unreplayable::Unreplayable;
@@ -45,6 +46,7 @@ use super::watcher::interference::Writes;
 use super::workspace::history::{CheapParts, History};
 use super::workspace::origins::Origins;
 use super::{now, with_probability};
+use crate::client::Policy;
 use crate::id::{ContentId, Digest};
 use crate::observe::{EventSink, Untracked};
 
@@ -182,6 +184,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             || with_probability(self.store.cache.verified_percent);
 
         let (started, mut cache) = (now(), Cache::new(&host, &question));
+        cache.downloads = Downloads::before_run(&question, Policy::Normal);
         self.store.call(cache.begin(None))?;
         while !must_run && self.store.call(cache.next_answer())?.is_some() {
             let used = cache.used.take()?;

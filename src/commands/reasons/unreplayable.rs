@@ -1,6 +1,7 @@
 //! The reasons why a command runs although it has an answer for its inputs.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Why an answer is not replayed. "It" is the command, and paths are relative to the
 /// workspace.
@@ -30,4 +31,7 @@ pub(crate) enum Unreplayable {
     /// Writing the files under temporary names failed, and nothing has changed.
     #[error("its files could not be written: {0}")]
     Unwritable(String),
+    /// The answer is on another machine, and the link to it is slow.
+    #[error("its download would take {remaining:.1?} more, and it ran in {run_time:.1?}")]
+    SlowDownload { remaining: Duration, run_time: Duration },
 }

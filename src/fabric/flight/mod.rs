@@ -25,6 +25,8 @@
 
 pub(super) mod ask;
 mod compute;
+#[cfg(feature = "node")]
+pub(super) mod delay;
 pub(super) mod followers;
 #[cfg(all(feature = "sim", feature = "node"))]
 mod idle;

@@ -21,6 +21,7 @@ use crate::cassette::refutations::{Disagreement, Findings};
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::gpu::Devices;
+use crate::fabric::Delay;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::membership::Role;
 use crate::message::{Subject, Topic};
@@ -125,6 +126,10 @@ pub(crate) fn get(id: ContentId) -> Typed<Answer> {
 
 pub(crate) fn get_on_terms(id: ContentId, accept: Option<Accept>, terms: Terms) -> Typed<Answer> {
     typed!(Call::GetOnTerms(id, accept, terms), Response::Answer(answer) => *answer)
+}
+
+pub(crate) fn delay(id: ContentId, accept: Option<Accept>) -> Typed<Option<Delay>> {
+    typed!(Call::Delay(id, accept), Response::Delay(delay) => delay)
 }
 
 pub(crate) fn explain(id: ContentId) -> Typed<Record> {

@@ -103,6 +103,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
             Err(super::FleetError::Node(error)) => return Err(error.into()),
             response => Response::Trust(response?),
         },
+        Call::Delay(id, accept) => Response::Delay(node.delay(id, accept).await?),
         Call::Holders(id) => Response::Holders(node.holders(id).await?),
         #[cfg(feature = "gpu")]
         Call::Devices => Response::Devices(Box::new(node.devices().await?)),

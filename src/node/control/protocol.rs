@@ -33,6 +33,7 @@ use crate::cassette::Selection;
 use crate::error::{EvalError, RequestError};
 use crate::eval::Answer;
 use crate::evaluator::gpu::Devices;
+use crate::fabric::Delay;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_PAYLOAD;
 use crate::membership::Role;
@@ -130,6 +131,8 @@ pub(crate) enum Call {
     WithdrawReplaced(ContentId),
     /// Refutations and labels.
     Trust(TrustCall),
+    /// What the callers of a question wait for. Without an `Accept`, the node's own holds.
+    Delay(ContentId, Option<Accept>),
 }
 
 impl Call {
@@ -144,7 +147,11 @@ impl Call {
             | Self::RetractedHereOnly(_)
             | Self::Fleet(_)
             | Self::Activity(_) => 13,
-            Self::Clients | Self::GetOnTerms(..) | Self::WithdrawReplaced(_) | Self::Trust(_) => 14,
+            Self::Clients
+            | Self::GetOnTerms(..)
+            | Self::WithdrawReplaced(_)
+            | Self::Trust(_)
+            | Self::Delay(..) => 14,
             _ => OLDEST_VERSION,
         }
     }
@@ -192,6 +199,7 @@ pub(crate) enum Response {
     Activity(String),
     Clients(Vec<Option<u32>>),
     Trust(TrustResponse),
+    Delay(Option<Delay>),
 }
 
 /// Why a node did not do what a client asked.

@@ -10,6 +10,7 @@ mod long;
 mod map;
 mod namespaces;
 mod process;
+mod slow_link;
 mod stranger;
 
 use std::path::Path;

@@ -20,6 +20,9 @@ mod receive;
 mod scheduler;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use self::scheduler::{ChunkScheduler, LeafRange};
 use super::Fetch;
@@ -34,6 +37,7 @@ use crate::limits::{
 use crate::message::{AskId, Message};
 use crate::proof::Evidence;
 use crate::record::Record;
+use crate::reply::Status;
 use crate::verified::Checked;
 
 /// The payloads of one verified record, while they are fetched.
@@ -62,9 +66,31 @@ pub(super) struct Transfer {
     /// Set while the reply is being assembled. Assembly is local, but is tracked like an ask to
     /// `primary`, so that its result takes the same path as that of verifying a small answer.
     assembly: Option<AskId>,
+    started_at: Time,
+    /// Without its `elapsed`.
+    progress: Download,
+}
+
+/// How far a transfer has got, and what its record says about the answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Download {
+    pub(crate) total_bytes: u64,
+    pub(crate) received_bytes: u64,
+    pub(crate) elapsed: Duration,
+    /// The node's configured `patience`, or else zero.
+    pub(crate) patience: Duration,
+    /// How long the evaluation took.
+    pub(crate) run_time: Duration,
+    /// How the evaluation ended.
+    pub(crate) status: Status,
 }
 
 impl Transfer {
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node's clients ask"))]
+    pub(super) fn download(&self, now: Time) -> Download {
+        Download { elapsed: now - self.started_at, ..self.progress }
+    }
+
     pub(super) fn open_ask_count(&self) -> usize {
         self.scheduler.in_flight() + usize::from(self.assembly.is_some())
     }
@@ -119,6 +145,15 @@ impl Fabric {
                 is_slow: false,
                 next_check: None,
                 assembly: None,
+                started_at: step.now,
+                progress: Download {
+                    total_bytes: record.blobs().map(|blob| blob.len).fold(0, u64::saturating_add),
+                    received_bytes: 0,
+                    elapsed: Duration::ZERO,
+                    patience: self.config.fallback_delay.unwrap_or_default(),
+                    run_time: record.duration,
+                    status: record.status,
+                },
             };
             let previous_state =
                 std::mem::replace(&mut flight.fetch, Fetch::Transferring(Box::new(transfer)));

@@ -104,6 +104,7 @@ impl Fabric {
             transfer.last_progress_at = step.now;
             // Measures throughput, to detect a slow transfer.
             transfer.bytes_in_period += len as u64;
+            transfer.progress.received_bytes += len as u64;
         } else {
             self.count_wasted(len);
         }

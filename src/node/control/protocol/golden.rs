@@ -28,6 +28,8 @@ const ADDED: &[(&str, u8)] = &[
     ("Call::WithdrawReplaced", 14),
     ("Call::Trust", 14),
     ("Response::Trust", 14),
+    ("Call::Delay", 14),
+    ("Response::Delay", 14),
     ("ToNode::EvalOnTerms", TERMS_VERSION),
 ];
 

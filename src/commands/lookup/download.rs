@@ -1,0 +1,135 @@
+//! Gives up the download of an answer if running its command is much quicker.
+//!
+//! Only the rest of a download counts, at the rate so far, so one that is nearly over goes on. An
+//! answer on this machine is never given up, however slow the disk is.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::client::Policy;
+use crate::commands::key::question::Question;
+use crate::commands::reasons::unreplayable::Unreplayable;
+use crate::error::EvalError;
+use crate::eval::Answer;
+use crate::id::ContentId;
+use crate::memo::entry::Entry;
+use crate::node::{Delay, Download};
+use crate::reply::Status;
+
+/// For how long the rate is measured, and how much a run must save at least.
+const COMMAND_GRACE: Duration = Duration::from_secs(1);
+/// The same for a part. A build has many, and stands still during each download.
+const PART_GRACE: Duration = Duration::from_millis(500);
+/// This machine may be slower than the producer, and a run takes processor time from others.
+const RUN_TIME_FACTOR: u32 = 2;
+/// What is assumed to have arrived at least. A holder may take a moment to send the first bytes.
+const MIN_SAMPLE_BYTES: u64 = 64 * 1024;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The downloads of one command. By default, all are waited for.
+#[derive(Default)]
+pub(crate) struct Downloads {
+    grace: Option<Duration>,
+    /// A lookup is repeated after each turn, and does not try these again.
+    given_up: BTreeSet<ContentId>,
+}
+
+impl Downloads {
+    /// For a lookup after whose miss the command runs, if the policy allows that.
+    pub(crate) fn before_run(question: &Question, policy: Policy) -> Self {
+        // Another output of a tool's command may lead to further calls that cost money.
+        if policy != Policy::Normal || question.embedding.is_some() {
+            return Self::default();
+        }
+        let grace = if question.part.is_some() { PART_GRACE } else { COMMAND_GRACE };
+        Self { grace: Some(grace), ..Self::default() }
+    }
+
+    /// As [`Entry::fresh_answer`]. A download that is given up is a miss, which `declined` explains.
+    pub(super) async fn fresh_answer(
+        &mut self,
+        entry: &Entry<'_>,
+        declined: &mut Option<Unreplayable>,
+    ) -> Result<Option<Answer>, EvalError> {
+        let Some(grace) = self.grace else { return entry.fresh_answer().await };
+        if self.given_up.contains(&entry.id) {
+            return Ok(None);
+        }
+        tokio::select! {
+            biased;
+            answer = entry.fresh_answer() => answer,
+            reason = watch(entry, |download| why_too_slow(download, grace)) => {
+                tracing::debug!(id = %entry.id, %reason, "not replayed");
+                self.given_up.insert(entry.id);
+                declined.get_or_insert(reason);
+                Ok(None)
+            }
+        }
+    }
+}
+
+/// The exit status in an entry, without waiting for its output and files.
+pub(super) async fn status_of(entry: &Entry<'_>) -> Result<Option<Status>, EvalError> {
+    tokio::select! {
+        biased;
+        reply = entry.get() => Ok(reply?.map(|reply| reply.status)),
+        status = watch(entry, |download| Some(download.status)) => Ok(Some(status)),
+    }
+}
+
+/// Completes when the entry is being downloaded, and `judge` makes something of that.
+async fn watch<T>(entry: &Entry<'_>, judge: impl Fn(&Download) -> Option<T>) -> T {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        // Boxed, since most lookups never get here.
+        if let Some(Delay::Download(download)) = Box::pin(entry.delay()).await
+            && let Some(found) = judge(&download)
+        {
+            return found;
+        }
+    }
+}
+
+fn why_too_slow(download: &Download, grace: Duration) -> Option<Unreplayable> {
+    let Download { total_bytes, received_bytes, elapsed, patience, run_time, .. } = *download;
+    if elapsed < grace.max(patience) {
+        return None;
+    }
+    let missing = u128::from(total_bytes.saturating_sub(received_bytes));
+    let millis = elapsed.as_millis() * missing / u128::from(received_bytes.max(MIN_SAMPLE_BYTES));
+    let remaining = Duration::from_millis(millis.try_into().unwrap_or(u64::MAX));
+    let acceptable = run_time.saturating_mul(RUN_TIME_FACTOR).saturating_add(grace);
+    (remaining > acceptable).then_some(Unreplayable::SlowDownload { remaining, run_time })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_download_is_given_up_if_its_rest_takes_much_longer_than_a_run() {
+        let seconds = Duration::from_secs;
+        let slow = Download {
+            total_bytes: 12_000_000,
+            received_bytes: 500_000,
+            elapsed: seconds(1),
+            patience: Duration::ZERO,
+            run_time: seconds(1),
+            status: Status::Exit(0),
+        };
+        for (download, is_given_up) in [
+            (slow, true),
+            (Download { received_bytes: 0, ..slow }, true),
+            (Download { received_bytes: 0, total_bytes: 100_000, ..slow }, false),
+            (Download { elapsed: seconds(1) / 2, ..slow }, false),
+            (Download { patience: seconds(2), ..slow }, false),
+            (Download { run_time: seconds(11), ..slow }, false),
+            (Download { run_time: Duration::MAX, ..slow }, false),
+            (Download { received_bytes: 11_900_000, elapsed: seconds(60), ..slow }, false),
+        ] {
+            assert_eq!(why_too_slow(&download, seconds(1)).is_some(), is_given_up, "{download:?}");
+        }
+    }
+}
