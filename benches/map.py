@@ -2,7 +2,7 @@
 """Measures `evalmesh map`, beside GNU parallel and HyperQueue if they are installed.
 
     pip install hyperqueue
-    benches/map.py target/release/evalmesh [throughput] [cores] [kill] [memory]
+    benches/map.py target/release/evalmesh [throughput] [cores] [kill] [memory] [split]
 
 The nodes are processes on the loopback interface, without discovery.
 """
@@ -171,7 +171,30 @@ def memory() -> None:
             print(f"{tasks} inputs: {peak} KiB in the process of `map`", flush=True)
 
 
-PARTS: list[Callable[[], None]] = [throughput, cores, kill, memory]
+def split(tests: int = 6, seconds: int = 5) -> None:
+    names = [f"test_{n}.py" for n in range(tests)]
+    test = f"class T(unittest.TestCase):\n    def test(self): time.sleep({seconds})\n"
+    line = ["--json", "-j", "1", sys.executable, "-m", "unittest", "{}", ":::", *names]
+    with fleet([[]] * 3) as three:
+        checkouts = [three.root / f"checkout{node}" for node in range(3)]
+        for checkout in checkouts:
+            (checkout / ".git").mkdir(parents=True)
+            for name in names:
+                (checkout / name).write_text(f"import time, unittest\n{test}")
+        began = time.monotonic()
+        maps = [
+            subprocess.Popen(three.command(node, "map", *line), cwd=path, stdout=subprocess.PIPE)
+            for node, path in enumerate(checkouts)
+        ]
+        outputs = [running.communicate()[0].splitlines() for running in maps]
+        took = time.monotonic() - began
+    if any(running.returncode for running in maps):
+        sys.exit("a test has failed")
+    ran = [sum(not json.loads(job)["cached"] for job in output) for output in outputs]
+    print(f"{tests} tests of {seconds} s on 3 nodes with one job each: {took:.1f} s, runs {ran}")
+
+
+PARTS: list[Callable[[], None]] = [throughput, cores, kill, memory, split]
 for part in PARTS:
     if part.__name__ in sys.argv[2:] or not sys.argv[2:]:
         part()

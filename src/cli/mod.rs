@@ -21,6 +21,7 @@ mod json_option;
 mod legacy;
 mod logging;
 mod manual;
+mod map_job;
 mod names;
 mod node_args;
 mod operate;

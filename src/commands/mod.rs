@@ -44,7 +44,7 @@ use self::execute::{Execution, execute};
 pub(crate) use self::key::identity::limits_file_sizes;
 use self::key::input::Inputs;
 pub(crate) use self::key::locations::is_plain;
-pub(crate) use self::key::question::{NESTED_RUN_VAR, Question};
+pub(crate) use self::key::question::{NESTED_RUN_VAR, Question, TurnOptions};
 pub(crate) use self::key::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
 use self::lookup::cache::{Cache, ListId};
 use self::lookup::download::Downloads;
@@ -92,6 +92,9 @@ pub(crate) enum RunError {
     /// There is no answer, and the policy forbids running.
     #[error("it has no answer")]
     Missing,
+    /// See [`TurnOptions::may_put_off`].
+    #[error("it is running elsewhere")]
+    PutOff,
     /// Observation has changed what the command does, for this reason.
     #[error("it runs unobserved, because the last time {0}")]
     Unobservable(String),
@@ -365,6 +368,15 @@ pub(crate) async fn forget(
     Ok(Forgotten::Answers(answers))
 }
 
+/// The hash for [`TurnOptions::project_files`].
+pub(crate) fn project_files(data_dir: &Path, question: &Question) -> crate::id::Digest {
+    // It has the hashes of the files that have not changed.
+    let history = History::open(data_dir, &question.dirs.workspace);
+    let files = turn::project_files(question);
+    history.save_hashes();
+    files
+}
+
 /// Replays an answer, after waiting for another run of the same check if that may help.
 async fn look_up<'a>(
     cache: &mut Cache<'a>,
@@ -386,10 +398,11 @@ async fn look_up<'a>(
     if let Some(reason) = history.why_unobservable(question.key()) {
         return Err(RunError::Unobservable(reason));
     }
-    // Other commands than checks may be servers that never exit.
+    // Other commands than checks and jobs of `evalmesh map` may be servers that never exit.
+    let will_exit = question.is_check || question.turns.project_files.is_some();
     let last = history.last_run(question);
     if policy != Policy::Normal
-        || !question.is_check
+        || !will_exit
         || last.as_ref().is_some_and(|it| it.not_kept.is_some())
     {
         return Ok(Found::Miss(None));
@@ -411,6 +424,7 @@ async fn look_up<'a>(
                     }
                 }
             }
+            Ok(Ok(Asked::PutOff)) => return Err(RunError::PutOff),
             Ok(Ok(Asked::Nobody)) => break,
             Ok(Err(error)) => {
                 debug!(%error, "cannot wait for another run of the command");

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use self::text::{one_line, summary};
 use self::unobserved::Unobserved;
+use super::map_job::{JobArgs, Skipped};
 use super::names::Names;
 use super::node_args::NodeArgs;
 use super::{Failure, exit, logging, note, print_text, runtime};
@@ -31,7 +32,7 @@ use crate::commands;
 use crate::commands::explain;
 use crate::commands::{
     Doubt, Forgotten, NESTED_RUN_VAR, Outcome, PartCache, Provenance, Question, RunError,
-    SettingsError, Unrecordable, find_program, with_probability,
+    SettingsError, TurnOptions, Unrecordable, find_program, with_probability,
 };
 use crate::error::EvalError;
 use crate::id::Digest;
@@ -134,13 +135,13 @@ pub(super) struct Invocation<'a> {
     /// Where the node's data directory is, and whether a node may be started.
     pub(super) node: &'a NodeArgs,
     pub(super) verbosity: Verbosity,
-    /// A file that is created if the answer is cached.
-    pub(super) hit_marker: Option<&'a Path>,
+    /// Set for a job of `evalmesh map`.
+    pub(super) job: Option<&'a JobArgs>,
 }
 
 /// Runs a command or replays its cached answer. Returns the command's exit status.
 pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
-    let Invocation { argv, mut policy, accept, timeout, options, node, verbosity, hit_marker } =
+    let Invocation { argv, mut policy, accept, timeout, options, node, verbosity, job } =
         invocation;
     // `--verify` skips the lookup at random, so that the command runs again. If its outcome differs
     // from the cached one, `evalmesh flaky` lists it.
@@ -185,6 +186,10 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         return uncached(Unobserved::FileSizeLimit, false);
     }
     question.timeout = timeout;
+    if let Some(&JobArgs { project_files, may_put_off, .. }) = job {
+        question.turns = TurnOptions { project_files, may_put_off };
+    }
+    let tell_map = |skipped| job.is_some_and(|job| job.report(skipped).is_ok());
     let question = Arc::new(question);
     let data_dir = node.data.resolve()?;
     let runtime = match runtime() {
@@ -215,16 +220,17 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         let running = Box::pin(commands::run(&host, &data_dir, &question, policy, parts, &on_wait));
         match logging::apart_from_output(running).await {
             Ok(outcome) => {
-                if let (Provenance::Replayed { .. }, Some(marker)) =
-                    (&outcome.provenance, hit_marker)
-                {
-                    drop(fs::File::create(marker));
+                if let Provenance::Replayed { .. } = outcome.provenance {
+                    tell_map(Skipped::Cached);
                 }
                 if options.verify.is_some() {
                     note_differences(&outcome, verbosity);
                 }
                 conclude(&host, &data_dir, &question, &outcome, verbosity).await
             }
+            // Not a success, should the report get lost.
+            Err(RunError::PutOff) if tell_map(Skipped::PutOff) => Ok(exit::NO_ANSWER),
+            Err(error @ RunError::PutOff) => uncached(error.into(), false),
             Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
                 uncached(error.into(), false)
             }
@@ -235,6 +241,20 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             Err(error) => Err(failure(error, Path::new(&argv[0]))),
         }
     })
+}
+
+/// The hash by which machines that map the same commands know that they have the same project.
+/// `None` if there is nobody to split the work with. Errors are left to the jobs.
+pub(super) async fn project_files(node: &NodeArgs) -> Option<Digest> {
+    // All files would become inputs of the outer command.
+    if std::env::var_os(NESTED_RUN_VAR).is_some() {
+        return None;
+    }
+    let status = node.connect().await.ok()?.status().await.ok()?;
+    status.fleet?;
+    // The files are the same for all commands, and that of the jobs may be a placeholder.
+    let question = parse_question(&["/bin/sh".into()]).ok()??;
+    Some(commands::project_files(&node.data.resolve().ok()?, &question))
 }
 
 fn failure(error: RunError, program: &Path) -> Failure {

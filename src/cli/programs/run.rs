@@ -22,6 +22,7 @@ use super::live;
 use super::spinner::Spinner;
 #[cfg(unix)]
 use crate::cli::command::{self, Verbosity};
+use crate::cli::map_job::JobArgs;
 use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, logging, runtime};
@@ -217,11 +218,10 @@ pub(crate) fn is_native_command(program: &Path) -> bool {
     !program.extension().is_some_and(is_program_extension) && !has_wasm_magic()
 }
 
-/// Runs a native command, or replays its cached answer. For a job of `evalmesh map`, a hit creates
-/// the file `hit_marker`.
+/// Runs a native command, or replays its cached answer. It may be a `job` of `evalmesh map`.
 #[cfg(unix)]
-pub(crate) fn run_native(args: &Args, hit_marker: Option<&Path>) -> Result<u8, Failure> {
-    args.refuse_program_options(hit_marker.is_some())?;
+pub(crate) fn run_native(args: &Args, job: Option<&JobArgs>) -> Result<u8, Failure> {
+    args.refuse_program_options(job.is_some())?;
     let policy = match (args.fresh, args.cached_only) {
         (true, _) => Policy::WriteOnly,
         (_, true) => Policy::Replay,
@@ -242,13 +242,13 @@ pub(crate) fn run_native(args: &Args, hit_marker: Option<&Path>) -> Result<u8, F
         options: &args.command_options,
         node: &args.node,
         verbosity,
-        hit_marker,
+        job,
     })
 }
 
 /// Runs a native command uncached: commands are cached only on Unix.
 #[cfg(not(unix))]
-pub(crate) fn run_native(args: &Args, _: Option<&Path>) -> Result<u8, Failure> {
+pub(crate) fn run_native(args: &Args, _: Option<&JobArgs>) -> Result<u8, Failure> {
     if args.cached_only {
         let message = "commands are not cached on this system, so there is no answer";
         return Err(Failure::new(exit::NOT_HELD, message, None));

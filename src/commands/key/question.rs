@@ -66,10 +66,21 @@ pub(crate) struct Question {
     streams: Streams,
     /// The time limit. It is not part of any key.
     pub(crate) timeout: Option<Duration>,
+    pub(crate) turns: TurnOptions,
     /// `None` if the command has the standard streams and signals of this process.
     pub(crate) embedding: Option<Embedding>,
     /// Set if it runs within another command.
     pub(crate) part: Option<Part>,
+}
+
+/// How a job of `evalmesh map` takes turns with other runs. It is not part of any answer's key.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TurnOptions {
+    /// The hash of the project's files before the first job. Jobs may write files, so later on
+    /// these differ between machines. With it, a command takes turns even if it is no check.
+    pub(crate) project_files: Option<Digest>,
+    /// Whether the caller has other work, and would rather come back than wait.
+    pub(crate) may_put_off: bool,
 }
 
 /// What a program that embeds evalmesh says about a command, and where it gets the output.
@@ -136,6 +147,7 @@ impl Question {
             variables,
             streams: if embedding.is_some() { Streams::CAPTURED } else { Streams::current() },
             timeout: None,
+            turns: TurnOptions::default(),
             embedding,
             part: None,
         }))
@@ -197,6 +209,7 @@ impl Question {
             variables,
             streams,
             timeout,
+            turns: TurnOptions::default(),
             embedding,
             part,
         }

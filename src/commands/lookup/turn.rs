@@ -23,7 +23,7 @@ use crate::id::Digest;
 use crate::memo::entry::{Entry, Key, decode, encode};
 use crate::memo::{Claim, Lookup};
 use crate::node::activity::TURN_KIND;
-use crate::node::unix_micros;
+use crate::node::{Delay, unix_micros};
 use crate::request::Terms;
 
 /// The longest wait for a command whose duration is not known.
@@ -34,6 +34,8 @@ const EXTRA_WAIT: Duration = Duration::from_secs(5);
 const BEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many intervals without a sign of life, a run counts as suspended.
 const MAX_MISSED_BEATS: u32 = 5;
+/// How often a run that may be put off asks its node who has the turn.
+const TAKEN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Limit on the files by which projects are compared.
 const MAX_COMPARED_FILES: usize = 10_000;
 /// Larger files are compared by their size only.
@@ -46,6 +48,7 @@ const BEAT_KIND: &str = "command-running";
 pub(crate) struct Turn<'a> {
     host: &'a Host,
     key: Digest,
+    may_put_off: bool,
 }
 
 /// What came of asking for a turn.
@@ -56,6 +59,8 @@ pub(crate) enum Asked {
     Answered { list: ListId, has_waited: bool },
     /// The run was cut short. The turn is free again.
     Abandoned,
+    /// Another run has the turn, and this one does not wait for it.
+    PutOff,
     /// There is nobody to wait for, and no point in making others wait.
     Nobody,
 }
@@ -79,15 +84,19 @@ pub(crate) fn patience(took_before: Option<Duration>, timeout: Option<Duration>)
 impl<'a> Turn<'a> {
     pub(crate) fn first(host: &'a Host, question: &Question) -> Self {
         let key = Key::new("turn").and(question.key()).and(question.surroundings());
-        Self { host, key: key.and(project_files(question)).finish() }
+        let files = question.turns.project_files.unwrap_or_else(|| project_files(question));
+        Self { host, key: key.and(files).finish(), may_put_off: question.turns.may_put_off }
     }
 
     /// Takes the turn, or waits for whoever has it. `on_wait` is told who that is.
     pub(crate) async fn ask(&mut self, on_wait: &dyn Fn(&str)) -> Result<Asked, EvalError> {
         let asked_at = unix_micros();
-        let request = self.entry(TURN_KIND)?.request;
+        let entry = self.entry(TURN_KIND)?;
+        let request = entry.request.clone();
         let found = tokio::select! {
+            biased;
             found = self.host.lookup_or_claim(request, Terms::default()) => found?,
+            () = until_taken(&entry), if self.may_put_off => return Ok(Asked::PutOff),
             silent = self.until_silent(on_wait) => return silent.map(|()| Asked::Nobody),
         };
         Ok(match found {
@@ -149,6 +158,17 @@ impl<'a> Turn<'a> {
     }
 }
 
+/// Completes when the turn that is being asked for turns out to be another run's.
+async fn until_taken(turn: &Entry<'_>) {
+    // The first time, the node may be about to give it to this one of several callers.
+    let mut times_seen = 0;
+    while times_seen < 2 {
+        sleep(TAKEN_POLL_INTERVAL).await;
+        let is_taken = Box::pin(turn.delay()).await == Some(Delay::OtherCaller);
+        times_seen = if is_taken { times_seen + 1 } else { 0 };
+    }
+}
+
 /// Ends a turn. `list` is where the answer is, or `None` if it was not kept.
 pub(crate) async fn pass_on(claim: Claim, list: Option<ListId>) {
     drop(claim.commit(encode(&(list, unix_micros())).into()).await);
@@ -156,7 +176,7 @@ pub(crate) async fn pass_on(claim: Claim, list: Option<ListId>) {
 
 /// Hashes the project's files: those that git does not ignore, or else all but hidden ones, caches
 /// and installed packages.
-fn project_files(question: &Question) -> Digest {
+pub(crate) fn project_files(question: &Question) -> Digest {
     let dirs = &question.dirs;
     let mut rules = Rules::new(question);
     question.project.profiles().iter().for_each(|profile| _ = rules.apply(profile));

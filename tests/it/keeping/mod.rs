@@ -5,6 +5,7 @@ mod keepers;
 mod repair;
 mod retractions;
 mod runners;
+mod splitting;
 mod trust;
 
 use std::fs;

@@ -12,9 +12,9 @@ mod template;
 use std::ffi::OsString;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::num::NonZero;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::run;
+use crate::cli::map_job::JobArgs;
 use crate::cli::output::print_if_open;
 use crate::cli::{Failure, exit, note, printable, runtime};
 use crate::live::MAX_AHEAD;
@@ -55,9 +56,8 @@ pub(crate) struct MapArgs {
     /// A file that a program gets as its standard input.
     #[arg(long, value_name = "PATH")]
     stdin: Option<String>,
-    /// Runs one job of a native command, and creates this file if it is cached.
-    #[arg(long, hide = true)]
-    part: Option<PathBuf>,
+    #[command(flatten)]
+    job: JobArgs,
     #[command(flatten)]
     run: run::Args,
 }
@@ -80,7 +80,8 @@ trait Runner {
 
     /// How many jobs it can have at once.
     fn capacity(&self) -> usize;
-    async fn run(&self, input: &str) -> Result<Self::Done, Failure>;
+    /// `None` if the job is put off, because it is running elsewhere.
+    async fn run(&self, input: &str, may_put_off: bool) -> Result<Option<Self::Done>, Failure>;
     /// Whether a job succeeded, and whether it was cached.
     fn judge(done: &Self::Done) -> (bool, bool);
     fn finish(&self, input: &str, done: Self::Done) -> Result<Job, Failure>;
@@ -89,8 +90,8 @@ trait Runner {
 }
 
 pub(crate) fn run(args: &MapArgs) -> Result<u8, Failure> {
-    if let Some(marker) = &args.part {
-        return command::run_job(&args.run, marker);
+    if args.job.report.is_some() {
+        return command::run_job(&args.run, &args.job);
     }
     let mut sections = args.run.command.split(|word| word == ":::");
     let (words, listed) = (sections.next().unwrap_or_default(), sections.next());
@@ -166,27 +167,29 @@ async fn run_all<R: Runner>(
     listed: Option<&[OsString]>,
     runner: &R,
 ) -> Result<u8, Failure> {
-    let (counts, is_halted) = (&Counts::default(), &AtomicBool::new(false));
+    let counts = &Counts::default();
+    // No job after this one starts. Earlier ones that were put off still do, to leave no gap.
+    let halted_at = &AtomicUsize::new(usize::MAX);
     let permits = &Semaphore::new(runner.capacity());
     let bar = &progress_bar(listed.map(<[_]>::len));
-    let run = async |input: Result<String, Failure>| {
-        let _permit =
-            permits.acquire().await.ok().filter(|_| !is_halted.load(Ordering::Relaxed))?;
+    let run = async |(number, input): (usize, Result<String, Failure>)| {
+        let is_halted = || number > halted_at.load(Ordering::Relaxed);
         let (input, done) = match input {
-            // Boxed, so that a job that waits is small.
-            Ok(input) => (input.clone(), Box::pin(runner.run(&input)).await),
+            Ok(input) => (input.clone(), run_in_turn(runner, permits, &input, is_halted).await?),
             Err(failure) => (String::new(), Err(failure)),
         };
         let (is_ok, is_cached) = done.as_ref().map_or((false, false), R::judge);
         counts.done.fetch_add(1, Ordering::Relaxed);
         counts.cached.fetch_add(is_cached.into(), Ordering::Relaxed);
         counts.failed.fetch_add((!is_ok).into(), Ordering::Relaxed);
-        is_halted.fetch_or(args.halt && !is_ok, Ordering::Relaxed);
+        if args.halt && !is_ok {
+            halted_at.fetch_min(number, Ordering::Relaxed);
+        }
         bar.inc(1);
         Some((input, done))
     };
     let printing = async {
-        let inputs = inputs(listed, if args.null { 0 } else { b'\n' });
+        let inputs = inputs(listed, if args.null { 0 } else { b'\n' }).enumerate();
         let (mut jobs, mut has_failed) = (pin!(inputs.map(run).buffered(MAX_AHEAD)), false);
         while let Some(Some((input, done))) = jobs.next().await {
             let job = match done.and_then(|done| runner.finish(&input, done)) {
@@ -214,6 +217,28 @@ async fn run_all<R: Runner>(
         note!("evalmesh: {counts}");
     }
     result
+}
+
+/// Runs a job when it gets a permit, unless the map has halted by then. Permits are given in the
+/// order of asking, so a job that is put off comes after all that wait already.
+async fn run_in_turn<R: Runner>(
+    runner: &R,
+    permits: &Semaphore,
+    input: &str,
+    is_halted: impl Fn() -> bool,
+) -> Option<Result<R::Done, Failure>> {
+    let mut may_put_off = true;
+    loop {
+        let _permit = permits.acquire().await.expect("it is never closed");
+        if is_halted() {
+            return None;
+        }
+        // Boxed, so that a job that waits is small.
+        if let Some(done) = Box::pin(runner.run(input, may_put_off)).await.transpose() {
+            return Some(done);
+        }
+        may_put_off = false;
+    }
 }
 
 /// Hidden unless standard error is a terminal.

@@ -139,7 +139,7 @@ impl Runner for Programs<'_> {
         self.capacity
     }
 
-    async fn run(&self, input: &str) -> Result<Self::Done, Failure> {
+    async fn run(&self, input: &str, _: bool) -> Result<Option<Self::Done>, Failure> {
         let (request, started) = (self.request(input)?, Stopwatch::start());
         let place = async |request| {
             let session = random_name().map_err(CallError::Eval)?;
@@ -155,7 +155,7 @@ impl Runner for Programs<'_> {
             }
             placed => placed?,
         };
-        Ok((answer, report, started.elapsed()))
+        Ok(Some((answer, report, started.elapsed())))
     }
 
     fn judge((answer, report, _): &Self::Done) -> (bool, bool) {
