@@ -15,7 +15,7 @@ use crate::id::{ContentId, Digest};
 use crate::node::Delay;
 use crate::node::control::calls;
 use crate::reply::{Payload, Reply};
-use crate::request::{Class, Code, Engine, Program, Request};
+use crate::request::{Class, Code, Engine, Program, Request, Terms};
 
 /// Builds the key of an entry from a sequence of byte strings.
 ///
@@ -104,6 +104,18 @@ impl Entry<'_> {
         // Tells it from the records of c804c23, which keepers are not given.
         value.reply.facts.evaluator = ENTRY_POINT.into();
         self.host.record_evaluated(self.request.clone(), value).await.map(drop)
+    }
+
+    /// As [`Self::put`], but also wins against a peer's value whose clock was ahead. That has to be
+    /// fetched first, so this is for small values.
+    pub(crate) async fn put_as_latest(&self, value: impl Into<Evaluated>) -> Result<(), EvalError> {
+        let terms = Terms { is_announced: true, ..Terms::default() };
+        match self.host.lookup_on_terms(self.request.clone(), terms).await {
+            Ok(earlier) => self.host.until_recorded(&earlier).await?,
+            Err(EvalError::NotHeld { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        self.put(value).await
     }
 
     /// Retracts all values. Returns whether there was one.

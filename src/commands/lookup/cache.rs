@@ -238,7 +238,7 @@ impl<'a> Cache<'a> {
         let newest = self.host.entry(NEWEST_KIND, self.key(Scope::Shared))?;
         tokio::try_join!(
             newest.put(entry::encode(&(self.entry_key(state), crate::node::unix_micros()))),
-            exact.put(self.traced(verdict.clone(), verdict_inputs)),
+            exact.put_as_latest(self.traced(verdict.clone(), verdict_inputs)),
             latest.put(verdict)
         )?;
         self.copy_line(&[&entry, &exact]);

@@ -6,7 +6,7 @@
 //!
 //! The encoding of records cannot grow, so that time is in `fuel`, which no release interprets.
 
-#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes ask for ages"))]
+#![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes ask for ages"))]
 
 use std::time::Duration;
 

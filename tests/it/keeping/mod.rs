@@ -1,6 +1,7 @@
 //! Answers that outlive their machine, retractions that outlive restarts, and repair: an office of
 //! background nodes on the loopback interface.
 
+mod clocks;
 mod keepers;
 mod repair;
 mod retractions;
