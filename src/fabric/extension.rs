@@ -36,8 +36,8 @@ pub(crate) enum ExtendedInput {
     Public(Input),
     /// As [`Input::Eval`], with the caller's terms.
     Eval(CallerQuestion, Terms),
-    /// A caller has recorded an observation that no flight has computed.
-    Observed(ContentId, Digest),
+    /// A caller has recorded an observation that no flight has computed, with this `observed_at`.
+    Observed(ContentId, Digest, u64),
     /// A peer sent an extension.
     Extension(NodeId, Extension),
     /// Signed retractions were loaded at the start, or made by this node's user.
@@ -218,7 +218,10 @@ impl Fabric {
         match input {
             ExtendedInput::Public(input) => self.on_input(step, input),
             ExtendedInput::Eval(question, terms) => self.on_eval(step, &question, terms),
-            ExtendedInput::Observed(id, answer) => self.on_observed(step, id, answer),
+            ExtendedInput::Observed(id, answer, at) => {
+                self.observations.note_own(id, at);
+                self.on_observed(step, id, answer);
+            }
             ExtendedInput::Extension(peer, extension) => self.on_extension(step, peer, extension),
             ExtendedInput::OwnRetractions(stored) => self.on_own_retractions(step, &stored),
             ExtendedInput::RetractionsChecked(from, checked) => {

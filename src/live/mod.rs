@@ -54,7 +54,8 @@ impl Node {
     }
 
     /// Watches the request with this id on whichever node evaluates it, or replays its answer. If
-    /// there is neither, the stream ends with [`EvalError::NotHeld`].
+    /// there is neither, the stream ends with [`EvalError::NotHeld`]. If a peer was evaluating it
+    /// and leaves no answer, it ends with an [`EvalError::Failed`] that names the peer.
     pub fn follow(&self, id: ContentId) -> Events {
         Host::from(self.clone()).follow(id)
     }

@@ -106,7 +106,7 @@ impl Node {
         accept: Option<Accept>,
     ) -> Result<Option<Delay>, EvalError> {
         let accept = accept.unwrap_or_else(|| self.inner.accept.clone());
-        self.inspect(move |driver| driver.fabric.delay(driver.clock.now(), id, accept)).await
+        self.inspect(move |driver| driver.fabric.delay(driver.clock.now(), id, &accept)).await
     }
 
     async fn look_up_or_fetch(

@@ -84,13 +84,14 @@ impl Node {
             .iter()
             .flat_map(|it| &it.roots)
             .any(|root| root.kind == RootKind::Question);
+        let observed_at = record.observed_at;
         let must_settle = is_of_a_tool && record.class == Class::Observed;
         // Sent first, so that it cannot cancel a later retraction. Fails only during shutdown.
         drop(self.tell_fabric(Input::Produced(id, answer)).await);
         self.append(record, payloads).await?;
         if must_settle {
             // Members may have announced other observations before there was one to compare.
-            drop(self.tell_fabric(ExtendedInput::Observed(id, answer)).await);
+            drop(self.tell_fabric(ExtendedInput::Observed(id, answer, observed_at)).await);
         }
         Traced::begin(Operation::Record(id)).end(|| Ended::computed(answer, is_reused));
         Ok(id)

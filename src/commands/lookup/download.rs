@@ -3,7 +3,7 @@
 //! Only the rest of a download counts, at the rate so far, so one that is nearly over goes on. An
 //! answer on this machine is never given up, however slow the disk is.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -16,7 +16,6 @@ use crate::eval::Answer;
 use crate::id::ContentId;
 use crate::memo::entry::Entry;
 use crate::node::{Delay, Download};
-use crate::reply::Status;
 
 /// For how long the rate is measured, and how much a run must save at least.
 const COMMAND_GRACE: Duration = Duration::from_secs(1);
@@ -29,11 +28,11 @@ const MIN_SAMPLE_BYTES: u64 = 64 * 1024;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The downloads of one command. By default, all are waited for.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Downloads {
     grace: Option<Duration>,
     /// A lookup is repeated after each turn, and does not try these again.
-    given_up: BTreeSet<ContentId>,
+    given_up: BTreeMap<ContentId, Download>,
 }
 
 impl Downloads {
@@ -47,47 +46,48 @@ impl Downloads {
         Self { grace: Some(grace), ..Self::default() }
     }
 
-    /// As [`Entry::fresh_answer`]. A download that is given up is a miss, which `declined` explains.
+    /// As [`Entry::fresh_answer`]. A download that is given up is a miss; `declined` says why.
     pub(super) async fn fresh_answer(
         &mut self,
         entry: &Entry<'_>,
         declined: &mut Option<Unreplayable>,
     ) -> Result<Option<Answer>, EvalError> {
         let Some(grace) = self.grace else { return entry.fresh_answer().await };
-        if self.given_up.contains(&entry.id) {
+        if self.given_up.contains_key(&entry.id) {
             return Ok(None);
         }
         tokio::select! {
             biased;
             answer = entry.fresh_answer() => answer,
-            reason = watch(entry, |download| why_too_slow(download, grace)) => {
+            (download, reason) = until_too_slow(entry, grace) => {
                 tracing::debug!(id = %entry.id, %reason, "not replayed");
-                self.given_up.insert(entry.id);
+                self.given_up.insert(entry.id, download);
                 declined.get_or_insert(reason);
                 Ok(None)
             }
         }
     }
-}
 
-/// The exit status in an entry, without waiting for its output and files.
-pub(super) async fn status_of(entry: &Entry<'_>) -> Result<Option<Status>, EvalError> {
-    tokio::select! {
-        biased;
-        reply = entry.get() => Ok(reply?.map(|reply| reply.status)),
-        status = watch(entry, |download| Some(download.status)) => Ok(Some(status)),
+    /// What is known of an answer that was given up. A run can be compared with that.
+    pub(super) fn given_up(&self, id: ContentId) -> Option<Download> {
+        self.given_up.get(&id).copied()
+    }
+
+    /// Remembers what the lookup of a part has given up, for its commit.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.given_up.extend(other.given_up);
     }
 }
 
-/// Completes when the entry is being downloaded, and `judge` makes something of that.
-async fn watch<T>(entry: &Entry<'_>, judge: impl Fn(&Download) -> Option<T>) -> T {
+/// Completes when the entry is being downloaded, and that takes too long.
+async fn until_too_slow(entry: &Entry<'_>, grace: Duration) -> (Download, Unreplayable) {
     loop {
         sleep(POLL_INTERVAL).await;
         // Boxed, since most lookups never get here.
         if let Some(Delay::Download(download)) = Box::pin(entry.delay()).await
-            && let Some(found) = judge(&download)
+            && let Some(reason) = why_too_slow(&download, grace)
         {
-            return found;
+            return (download, reason);
         }
     }
 }
@@ -107,6 +107,8 @@ fn why_too_slow(download: &Download, grace: Duration) -> Option<Unreplayable> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::NodeId;
+    use crate::reply::Status;
 
     #[test]
     fn a_download_is_given_up_if_its_rest_takes_much_longer_than_a_run() {
@@ -118,6 +120,7 @@ mod tests {
             patience: Duration::ZERO,
             run_time: seconds(1),
             status: Status::Exit(0),
+            producer: NodeId::from_bytes([1; 32]),
         };
         for (download, is_given_up) in [
             (slow, true),

@@ -207,6 +207,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         debug!(part = %host.redact(&question.line()), must_run, "runs");
         self.tally.declined.extend(cache.declined.take().map(|why| (question.line(), why)));
         self.store.call(cache.find_all_states())?;
+        self.store.downloads.merge(cache.downloads);
         let (origins, mark) = (Arc::clone(&self.origins), self.writes.mark());
         let mut running = Running::new(Arc::clone(&question), origins, cache.states, mark);
         if !question.is_implicit() {

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use crate::client::Host;
 use crate::commands::key::question::Question;
 use crate::commands::lookup::cache::{Cache, State};
+use crate::commands::lookup::download::Downloads;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
 use crate::error::EvalError;
@@ -44,6 +45,7 @@ struct Committed {
 
 pub(super) struct Store {
     pub(super) cache: PartCache,
+    pub(super) downloads: Downloads,
     runtime: Handle,
     /// How the node has failed. From then on there are no parts.
     pub(super) lost: Option<Unrecordable>,
@@ -62,6 +64,7 @@ impl Store {
         let (ids, uncached) = Default::default();
         Self {
             cache,
+            downloads: Downloads::default(),
             runtime: Handle::current(),
             lost: None,
             pending: VecDeque::new(),
@@ -105,11 +108,13 @@ impl Store {
         }
         let (host, runtime, own) =
             (self.cache.host.clone(), self.runtime.clone(), question.clone());
+        let downloads = self.downloads.clone();
         let is_verifying = self.cache.is_fresh || self.cache.verified_percent > 0.0;
         let commit = async move || {
             let mut cache = Cache::new(&host, &own);
             cache.states = states;
             cache.is_verifying = is_verifying;
+            cache.downloads = downloads;
             let silent = |_| Unrecordable::silent_node();
             timeout(NODE_TIMEOUT, Box::pin(cache.commit(answer))).await.map_err(silent)??;
             Ok(Committed {
@@ -126,6 +131,7 @@ impl Store {
         let host = self.cache.host.clone();
         let mut cache = Cache::new(&host, question);
         cache.states = states;
+        cache.downloads = self.downloads.clone();
         self.call(Box::pin(cache.note_unrecorded(status)));
     }
 

@@ -324,6 +324,9 @@ impl Fabric {
                 if record.blobs().map(|blob| blob.len).fold(0, u64::saturating_add) > MAX_PAYLOAD {
                     return self.fail_ask(step, ask, AskFailure::TooLarge);
                 }
+                if self.skip_if_replaced(flight_id, from, &record) {
+                    return self.fail_ask(step, ask, AskFailure::NotAccepted);
+                }
                 self.remove_ask(ask);
                 self.start_transfer(step, flight_id, from, &record, (evidence, may_announce));
                 self.review_poll(step, flight_id);

@@ -18,8 +18,9 @@ pub(crate) enum Delay {
 
 impl Fabric {
     /// What the callers of this question who accept these nodes wait for, if it may take long.
-    pub(crate) fn delay(&self, now: Time, id: ContentId, accept: Accept) -> Option<Delay> {
-        let flight = self.flights.get(self.joinable_flights.get(&(id, accept))?)?;
+    pub(crate) fn delay(&self, now: Time, id: ContentId, accept: &Accept) -> Option<Delay> {
+        let flight =
+            self.flights.get(self.joinable_flights.get(&(id, self.simplified(accept)))?)?;
         match flight.transfer() {
             Some(transfer) => Some(Delay::Download(transfer.download(now))),
             None => flight.waits_for_other_caller().then_some(Delay::OtherCaller),

@@ -28,6 +28,7 @@ use crate::fabric::{Fabric, FlightId, Step, Time};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_OBSERVATION_FETCHES, MAX_RECENT_FACTS, OBSERVATION_FETCH_ATTEMPTS};
 use crate::message::{Batch, LogItem};
+use crate::record::Record;
 use crate::request::{Accept, Class};
 use crate::verified::VerifiedReply;
 
@@ -47,6 +48,28 @@ pub(in crate::fabric) struct Observations {
     /// The latest observations that this node made, or that callers got from members: the question
     /// and the fingerprint of the answer.
     recent: VecDeque<(ContentId, u64)>,
+    /// The questions and times of the latest observations that callers have recorded here.
+    own_times: VecDeque<(ContentId, u64)>,
+}
+
+impl Observations {
+    pub(in crate::fabric) fn note_own(&mut self, id: ContentId, observed_at: u64) {
+        self.own_times.push_back((id, observed_at));
+        self.own_times.drain(..self.own_times.len().saturating_sub(MAX_RECENT));
+    }
+
+    /// Whether an observation that was just recorded here replaces this one.
+    fn has_replaced(&self, record: &Record) -> bool {
+        self.own_times.iter().any(|(id, at)| *id == record.request && *at > record.observed_at)
+    }
+
+    /// Ends the attempts to fetch a member's answer, which has arrived or is of no use.
+    fn end_fetch(&mut self, id: ContentId, member: NodeId) {
+        // Without an attempt, this was requested before the member's last announcement.
+        if self.to_fetch.get(&(id, member)).is_some_and(|fetch| fetch.attempts > 0) {
+            self.to_fetch.remove(&(id, member));
+        }
+    }
 }
 
 /// The attempts to fetch a member's answer since the member last announced one.
@@ -129,11 +152,7 @@ impl Fabric {
         reply: &VerifiedReply,
     ) {
         let id = reply.record().request;
-        // Without an attempt, this was requested before the member's last announcement.
-        let to_fetch = &mut self.observations.to_fetch;
-        if to_fetch.get(&(id, member)).is_some_and(|fetch| fetch.attempts > 0) {
-            to_fetch.remove(&(id, member));
-        }
+        self.observations.end_fetch(id, member);
         // A background fetch needs no comparison: this node already had an answer, and has compared
         // the announcements with that.
         let has_caller = self
@@ -143,6 +162,23 @@ impl Fabric {
         if has_caller && reply.record().class == Class::Observed {
             self.fetch_announced(step, id, reply.answer(), member);
         }
+    }
+
+    /// Gives up a background fetch whose answer would never be used, and returns whether it did. A
+    /// command may have run here just to avoid that download.
+    pub(super) fn skip_if_replaced(
+        &mut self,
+        flight_id: FlightId,
+        member: NodeId,
+        record: &Record,
+    ) -> bool {
+        let is_skipped = self.flights[&flight_id].waiters.values().all(|it| it.is_placeholder)
+            && self.observations.to_fetch.contains_key(&(record.request, member))
+            && self.observations.has_replaced(record);
+        if is_skipped {
+            self.observations.end_fetch(record.request, member);
+        }
+        is_skipped
     }
 
     /// Fetches the recently announced answers that differ from `answer`, a new local observation.

@@ -145,8 +145,12 @@ impl Cache<'_> {
         for &state in states {
             // A lookup that was not skipped has tried the answer, which may be large. It is fetched
             // only if it can differ: a recorded failure also has a marker.
-            if self.is_verifying || !reply.status.is_ok() {
-                let entry = self.entry(ANSWER_KIND, state)?;
+            let entry = self.entry(ANSWER_KIND, state)?;
+            if let Some(download) = self.downloads.given_up(entry.id) {
+                if download.status != reply.status {
+                    earlier.contradicted.push((state, entry.id));
+                }
+            } else if self.is_verifying || !reply.status.is_ok() {
                 match entry.get().await? {
                     Some(answer) if answer.status != reply.status => {
                         earlier.contradicted.push((state, entry.id));
@@ -194,7 +198,10 @@ impl Cache<'_> {
             findings.subjects.retain(|(subject, _)| *subject != reported);
             findings.subjects.push((reported, Finding::Reported));
             findings.program = self.title().name;
-            findings.other = self.host.producer_of(other).await?.unwrap_or(me);
+            findings.other = match self.downloads.given_up(other) {
+                Some(download) => download.producer,
+                None => self.host.producer_of(other).await?.unwrap_or(me),
+            };
         }
         let is_signed = self.refute(states, findings).await?;
         let report = if is_shared && is_signed {

@@ -83,6 +83,7 @@ pub(crate) struct Download {
     pub(crate) run_time: Duration,
     /// How the evaluation ended.
     pub(crate) status: Status,
+    pub(crate) producer: NodeId,
 }
 
 impl Transfer {
@@ -153,6 +154,7 @@ impl Fabric {
                     patience: self.config.fallback_delay.unwrap_or_default(),
                     run_time: record.duration,
                     status: record.status,
+                    producer: record.producer,
                 },
             };
             let previous_state =

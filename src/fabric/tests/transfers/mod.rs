@@ -376,3 +376,23 @@ fn a_transfer_ends_when_its_caller_goes_away() {
             .any(|(_, end)| matches!(end, Err(EvalError::Limit(LimitHit::Deadline { .. }))))
     );
 }
+
+#[test]
+fn an_observation_is_not_downloaded_in_the_background_if_a_local_one_has_replaced_it() {
+    use crate::fabric::extension::{ExtendedInput, Outputs};
+
+    for (own_time, is_downloaded) in [(0, true), (u64::MAX, false)] {
+        let (mut script, mut holder, id) = (Script::new(), Remote::new(1), request(1).0);
+        script.join(&holder, ms(1));
+        script.learn(&mut holder, &[id]);
+        let mut outputs = Outputs::default();
+        let observed = ExtendedInput::Observed(id, Digest::of(b"own"), own_time);
+        script.fabric.handle_extended(Time(script.now), observed, &mut outputs);
+        script.outputs.extend(outputs.public);
+        let ask = script.asks(&holder)[0];
+        script.say(&holder, holder.held(ask, id, CHUNK as usize * 2));
+        script.check_all();
+        let wants_chunk = |message: &Message| matches!(message, Message::GetChunk { .. });
+        assert_eq!(script.sent(&holder).iter().any(wants_chunk), is_downloaded);
+    }
+}
