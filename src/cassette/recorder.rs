@@ -241,7 +241,8 @@ impl RecorderHandle {
         producer: NodeId,
         done: impl FnOnce(Result<Recorded, LedgerError>) + Send + 'static,
     ) {
-        let host = self.cassette().labelled_host(&reply.facts, metadata.observed_at);
+        let ended_at = reply.facts.made_at(metadata.observed_at);
+        let host = self.cassette().labelled_host(&reply.facts, ended_at);
         let mut reply = Cow::Borrowed(reply);
         if reply.facts.host != host {
             reply.to_mut().facts.host = host;

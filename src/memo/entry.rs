@@ -3,6 +3,8 @@
 //! An entry is an ordinary answer of the class `Observed`, so nodes store and share it like any
 //! other, and the one that was recorded last wins.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -90,6 +92,17 @@ impl Entry<'_> {
     pub(crate) async fn fresh_answer(&self) -> Result<Option<Answer>, EvalError> {
         let Some(answer) = self.answer().await? else { return Ok(None) };
         Ok(self.host.is_fresh(self.id, answer.reply.answer()).await?.then_some(answer))
+    }
+
+    /// As [`Self::get`], unless the value is known to be older than this.
+    pub(crate) async fn get_unless_older(
+        &self,
+        limit: Duration,
+    ) -> Result<Option<Reply>, EvalError> {
+        let Some(answer) = self.answer().await? else { return Ok(None) };
+        let record = self.host.record_or_successor(&answer).await?;
+        let age = record.and_then(|record| record.age(self.host.now()));
+        Ok(age.is_none_or(|age| age <= limit).then_some(answer.reply))
     }
 
     /// What a lookup that is under way waits for. An older node cannot tell, and the lookup itself

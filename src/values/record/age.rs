@@ -36,8 +36,7 @@ impl Record {
 
     /// What the producer's clock showed when it made the record.
     pub(crate) fn made_at(&self) -> u64 {
-        let real_time = self.fuel.filter(|time| *time >= EARLIEST_TIME);
-        real_time.map_or(self.observed_at, |time| time.min(self.observed_at))
+        real_time(self.fuel, self.observed_at)
     }
 
     pub(crate) fn is_postdated(&self) -> bool {
@@ -51,12 +50,21 @@ impl Record {
 }
 
 impl Facts {
+    /// [`Record::made_at`] for the record of these facts.
+    pub(crate) fn made_at(&self, observed_at: u64) -> u64 {
+        real_time(self.fuel, observed_at)
+    }
+
     /// Keeps the real time `now` for the record of these facts, if that is dated later.
     pub(crate) fn note_postdating(&mut self, now: u64, observed_at: u64) {
         if observed_at.saturating_sub(now) >= MIN_POSTDATING {
             self.fuel = Some(now.max(EARLIEST_TIME));
         }
     }
+}
+
+fn real_time(fuel: Option<u64>, observed_at: u64) -> u64 {
+    fuel.filter(|time| *time >= EARLIEST_TIME).map_or(observed_at, |time| time.min(observed_at))
 }
 
 #[cfg(test)]

@@ -258,9 +258,10 @@ impl Cache<'_> {
         Ok(true)
     }
 
-    /// Like a refutation, a failure stands in the way for a limited time.
+    /// Like a refutation, a failure stands in the way for a limited time. One that is dated in the
+    /// future does too, since it only keeps answers from being used.
     async fn first_failure(&self, state: State) -> Result<Option<Reply>, EvalError> {
-        self.host.max_age(OPEN_FOR).entry(FAILED_ONCE, self.entry_key(state))?.get_fresh().await
+        self.entry(FAILED_ONCE, state)?.get_unless_older(OPEN_FOR).await
     }
 
     /// A run's status and output, without its files.
