@@ -38,6 +38,15 @@ impl Cassette {
         self.trust().and_then(|trust| trust.members.own_label(trust.me))
     }
 
+    /// The labels that trusted records can have, first that of this node's own.
+    pub(crate) fn usable_labels(&self) -> Vec<Option<Label>> {
+        let mut labels = vec![self.own_label()];
+        if let (None, Some(trust)) = (labels[0], self.trust()) {
+            labels.extend(trust.members.labels_in_force().iter().copied().map(Some));
+        }
+        labels
+    }
+
     /// See [`Members::sources`].
     pub(crate) fn sources(&self, accept: &Accept) -> Accept {
         self.trust().map_or_else(|| accept.clone(), |it| it.members.sources(it.me, accept))

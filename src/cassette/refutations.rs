@@ -135,7 +135,7 @@ impl Refutations {
         if refutation.finding == Finding::Cleared {
             return false;
         }
-        let has_label = |label| refutation.has_label(label) && !refutation.has_false_label(members);
+        let has_label = |label| refutation.has_label(label);
         let is_accepted = match accept {
             Accept::Members => true,
             Accept::Only(ids) => {
@@ -308,6 +308,22 @@ mod tests {
     fn a_member_cannot_refute_under_a_label_that_it_lacks() {
         let mut fleet = Fleet::refuted_by(LAPTOP);
         fleet.all[0] = fleet.all[0].with_details("ci".parse().ok(), key(DESK).node(), "make");
-        assert!(fleet.seen(RUNNER, "members").is_empty());
+        for sender in [LAPTOP, DESK] {
+            assert!(!fleet.all[0].is_authorized(&fleet.members, key(sender).node()));
+        }
+    }
+
+    #[test]
+    fn a_former_members_refutation_is_taken_from_those_who_could_have_signed_it() {
+        for (signer, sender, is_taken) in [
+            (LAPTOP, DESK, true),
+            (RUNNER, DESK, false),
+            (RUNNER, NEXT_RUNNER, true),
+            (RUNNER, FOUNDER, true),
+        ] {
+            let mut fleet = Fleet::refuted_by(signer);
+            fleet.expel(signer);
+            assert_eq!(fleet.all[0].is_authorized(&fleet.members, key(sender).node()), is_taken);
+        }
     }
 }

@@ -170,9 +170,9 @@ impl Cassette {
         retractions.retain(|retraction| set.lacks(retraction));
         drop(set);
         let new = retractions.len();
-        retractions.retain(|it| {
-            it.is_authorized(members, sender)
-                && Refutation::of(it).is_none_or(|it| !it.has_false_label(members))
+        retractions.retain(|it| match Refutation::of(it) {
+            Some(refutation) if !it.of_anybody => refutation.is_authorized(members, sender),
+            _ => it.is_authorized(members, sender),
         });
         if !retractions.iter().all(|retraction| retraction.verify(verifier)) {
             return CheckedRetractions::Forged;

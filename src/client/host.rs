@@ -534,9 +534,7 @@ impl Host {
     /// The same node, for values that need no trust because a caller checks them.
     #[cfg(all(unix, feature = "cli"))]
     pub(crate) fn for_hints(&self) -> Self {
-        let mut host = self.clone();
-        host.settings.accept = host.settings.accept.map(|_| Accept::Members);
-        host
+        self.accept(Accept::Members)
     }
 
     /// What [`Self::accept`] has set.

@@ -15,7 +15,7 @@ use super::watcher::declared;
 use super::watcher::interference::{Mark, Writes};
 use super::watcher::{Observed, Watcher};
 use super::workspace::history::History;
-use super::{FILE_CLOCK_LAG, wall_clock as now};
+use super::{FILE_CLOCK_LAG, crash_status, wall_clock as now};
 use crate::observe;
 
 /// A run that has ended.
@@ -64,9 +64,10 @@ pub(super) fn execute(
 
     let (end, cost, tool_variables) = (writes.mark(), watcher.cost(), watcher.tool_variables());
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
-    let ids = std::mem::take(&mut parts.ids);
+    let used_parts = std::mem::take(&mut parts.used);
+    let crash = crash_status(ended.status);
     let classify = || {
-        let code = match (ended.status.code(), objection) {
+        let code = match (ended.status.code().or(crash), objection) {
             _ if timed_out => Err(Unrecordable::TimedOut),
             (None, _) => Err(Unrecordable::Signal),
             (_, Some(objection)) => Err(objection),
@@ -86,7 +87,7 @@ pub(super) fn execute(
             None => code.clone().and(Err(Unrecordable::NotObserved)),
         };
         let mut observed = match observed {
-            Ok(observed) => Observed { parts: ids, ..observed },
+            Ok(observed) => Observed { parts: used_parts, ..observed },
             Err(reason) => return Err(code.err().unwrap_or(reason)),
         };
         let outputs = std::mem::take(&mut observed.outputs);
@@ -99,6 +100,7 @@ pub(super) fn execute(
         // The files have been read only now.
         writes.check(Mark::default(), end, &outputs)?;
         answer.reply.facts.duration = took;
+        answer.unfit = Unrecordable::of_comparable(crash.is_some(), parts.has_flaky);
         Ok(answer)
     };
     let (status, output_error) = (ended.status, ended.output_error);

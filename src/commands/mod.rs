@@ -276,7 +276,7 @@ async fn commit(
     let mut answer = match answer {
         Ok(answer) => answer,
         Err(reason) => {
-            let has_crashed = status.signal().is_some_and(|it| CRASH_SIGNALS.contains(&it));
+            let has_crashed = reason == Unrecordable::Signal && crash_status(status).is_some();
             let counts = has_crashed || reason.leaves_status_valid();
             if counts && cache.note_unrecorded(shell_status(status).into()).await? {
                 return Err(Unrecordable::Flaky);
@@ -357,14 +357,17 @@ pub(crate) async fn forget(
     let mut cache = Cache::new(host, question);
     cache.begin(None).await?;
     cache.find_all_states().await?;
+    let parts = cache.part_ids().await?;
     // A refuted answer is out of use already, except for those who do not accept the refutation.
     if cache.is_flaky() {
-        cache.clear().await?;
+        cache.clear(&parts).await?;
         return Ok(Forgotten::Refutation { is_cleared: !cache.is_flaky() });
     }
-    cache.retract_parts().await?;
+    for id in &parts {
+        host.forget(crate::node::Forget::Answer(*id)).await?;
+    }
     let answers = cache.retract(cache.states.iter().copied()).await?;
-    cache.clear().await?;
+    cache.clear(&parts).await?;
     Ok(Forgotten::Answers(answers))
 }
 
@@ -538,6 +541,11 @@ fn wall_clock() -> SystemTime {
 pub(crate) fn with_probability(percent: f64) -> bool {
     let random = || crate::node::random().map_or(0, u32::from_le_bytes);
     percent > 0.0 && f64::from(random()) < percent / 100.0 * f64::from(u32::MAX)
+}
+
+/// The status of a program that has crashed, as a shell reports it.
+fn crash_status(status: ExitStatus) -> Option<i32> {
+    status.signal().filter(|it| CRASH_SIGNALS.contains(it)).map(|_| shell_status(status).into())
 }
 
 /// The exit status as a shell reports it: the exit code, or 128 plus the number of the signal.

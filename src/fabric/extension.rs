@@ -269,6 +269,8 @@ impl Fabric {
             self.send_extension(step, to, Extension::Name(name.clone()));
         }
         self.introduce_label(step, to);
+        // A CI job asks for an answer right after it has connected.
+        self.offer_retractions(step, to);
     }
 
     /// Dispatches an extension from an admitted peer, which may be a reader.

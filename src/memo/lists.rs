@@ -4,18 +4,24 @@
 //! build and that of a warm one, for example. They are independent of each other. A caller
 //! fingerprints the inputs of each, newest first, and looks for an entry under those fingerprints.
 //!
+//! An *index* names the lists of a key. Nodes with a label have one of their own: they cannot read
+//! that of the others, and would replace it.
+//!
 //! Invariant: lists are only hints. A lost, outdated or forged one can cause a miss, but no wrong
 //! hit. So concurrent writers need no lock, and the caller's trust does not apply to them.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{decode, encode};
+use super::entry::{Entry, Key, decode, encode};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::Digest;
+use crate::node::control::calls;
+use crate::request::{Label, Terms};
 
 /// Limit on the lists of one key. Unrelated projects share a key if they use the same command line.
 const MAX_LISTS: usize = 64;
@@ -33,6 +39,13 @@ pub(crate) struct Summary {
     pub(crate) took: Duration,
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Index {
+    summaries: Vec<Summary>,
+    /// Makes this a new value, also if the order is one that the index had before.
+    written_at: u64,
+}
+
 /// The lists of one key.
 pub(crate) struct Lists {
     host: Host,
@@ -44,10 +57,33 @@ impl Lists {
         Self { host: host.for_hints(), key }
     }
 
-    /// Describes all lists, newest first.
-    pub(crate) async fn summaries(&self) -> Result<Vec<Summary>, EvalError> {
-        let index = self.host.entry(INDEX_KIND, self.key)?.get().await?;
-        Ok(index.as_ref().and_then(decode).unwrap_or_default())
+    /// Describes the lists of each index. The newest index comes first, and in it the newest list.
+    pub(crate) async fn summaries(&self) -> Result<Vec<Vec<Summary>>, EvalError> {
+        let mut indexes = Vec::new();
+        for (position, label) in self.labels().await?.into_iter().enumerate() {
+            // Most keys have no index of another label, which must not cost a round trip.
+            indexes.push(self.index(label, position > 0).await?);
+        }
+        indexes.sort_by_key(|index| Reverse(index.written_at));
+        Ok(indexes.into_iter().map(|index| index.summaries).collect())
+    }
+
+    /// The labels that have an index, first that which this node writes.
+    async fn labels(&self) -> Result<Vec<Option<Label>>, EvalError> {
+        Ok(self.host.call_if_known(calls::usable_labels()).await?.unwrap_or_else(|| vec![None]))
+    }
+
+    async fn index(&self, label: Option<Label>, is_announced: bool) -> Result<Index, EvalError> {
+        let request = self.index_entry(label)?.request;
+        match self.host.lookup_on_terms(request, Terms { is_announced, ..Terms::default() }).await {
+            Err(EvalError::NotHeld { .. }) => Ok(Index::default()),
+            found => Ok(decode(&found?.reply).unwrap_or_default()),
+        }
+    }
+
+    fn index_entry(&self, label: Option<Label>) -> Result<Entry<'_>, EvalError> {
+        let of_label = |it: Label| Key::new("index").and(self.key).with(it.as_bytes()).finish();
+        self.host.entry(INDEX_KIND, label.map_or(self.key, of_label))
     }
 
     /// The list with this hash, unless it is lost.
@@ -71,15 +107,15 @@ impl Lists {
         if entry.get().await?.is_none() {
             entry.put(encoded).await?;
         }
-        let mut summaries = self.summaries().await?;
+        let label = self.labels().await?.first().copied().flatten();
+        let mut summaries = self.index(label, false).await?.summaries;
         let is_same = |other: &Summary| other.list == list && other.witnesses == witnesses;
         if !summaries.first().is_some_and(is_same) {
             summaries.retain(|other| !is_same(other));
             summaries.truncate(MAX_LISTS - 1);
             summaries.insert(0, Summary { list, witnesses, took });
-            // The time makes this a new value, also if the order is one that the index had before.
-            let index = encode(&(summaries, crate::node::unix_micros()));
-            self.host.entry(INDEX_KIND, self.key)?.put(index).await?;
+            let index = Index { summaries, written_at: crate::node::unix_micros() };
+            self.index_entry(label)?.put(encode(&index)).await?;
         }
         Ok(list)
     }

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::client::Host;
 use crate::error::EvalError;
@@ -16,11 +17,28 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::Disagreement;
+use crate::node::trust::Producer;
 use crate::request::{Class, Code, Engine, Program, Request, Terms};
 
 /// The refutations that count for a caller.
 #[derive(Debug, Default)]
 pub(crate) struct Refuted(Vec<Disagreement>);
+
+/// A part's answer, as the answers that were made from it name it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UsedPart {
+    pub(crate) answer: ContentId,
+    /// Unlike its answer, this is refuted by a run on any kind of terminal. A compiler has none.
+    pub(crate) verdict: Option<ContentId>,
+    /// `None` if it ran within the command.
+    pub(crate) replayed_from: Option<Producer>,
+}
+
+impl UsedPart {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = ContentId> + use<> {
+        self.verdict.into_iter().chain([self.answer])
+    }
+}
 
 impl Host {
     /// The refutations of these topics. A node of version 0.1.0 knows of none.
@@ -29,9 +47,18 @@ impl Host {
         Ok(Refuted(found.unwrap_or_default()))
     }
 
-    /// Whether one of the answers with these ids is refuted.
-    pub(crate) async fn is_any_refuted(&self, ids: &[ContentId]) -> Result<bool, EvalError> {
-        let topics: Vec<_> = ids.iter().copied().map(Topic::of).collect();
+    /// Whether this caller would have used these parts too.
+    pub(crate) async fn accepts_all(&self, parts: &[UsedPart]) -> Result<bool, EvalError> {
+        let producers: BTreeSet<_> = parts.iter().filter_map(|part| part.replayed_from).collect();
+        if producers.is_empty() {
+            return Ok(true);
+        }
+        let accepts = self.call_if_known(calls::accepts(producers, self.accepted())).await?;
+        Ok(accepts.unwrap_or(self.accepted().is_none()))
+    }
+
+    pub(crate) async fn is_any_refuted(&self, parts: &[UsedPart]) -> Result<bool, EvalError> {
+        let topics: Vec<_> = parts.iter().flat_map(UsedPart::ids).map(Topic::of).collect();
         Ok(!topics.is_empty() && !self.refuted(topics).await?.is_empty())
     }
 

@@ -1,6 +1,6 @@
 //! The control calls about refutations and labels, and how a node answers them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use super::{FleetError, Node};
 use crate::cassette::Lookup;
 use crate::cassette::refutations::{Disagreement, Findings, Refutations};
 use crate::error::EvalError;
-use crate::id::{ContentId, Digest};
+use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Refutation, Subject, Topic};
 use crate::record::Record;
 use crate::request::{Accept, Label};
@@ -36,6 +36,10 @@ pub(crate) enum TrustCall {
     },
     /// The labels of this node and of its invitations.
     Labels,
+    /// The labels of the answers that this node can use.
+    UsableLabels,
+    /// Whether the caller may use what was made from the answers of these producers.
+    Accepts(BTreeSet<Producer>, Option<Accept>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,16 @@ pub(crate) enum TrustResponse {
     /// `None` if this node is no administrator.
     Invitation(Option<String>),
     Labels(OwnLabels),
+    /// The first is that of the node's own answers. `None` stands for answers without a label.
+    UsableLabels(Vec<Option<Label>>),
+    Accepts(bool),
+}
+
+/// Who has made a record, and under which label.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Producer {
+    pub(crate) node: NodeId,
+    pub(crate) label: Option<Label>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +99,10 @@ impl Node {
             }
             #[cfg(not(feature = "net"))]
             TrustCall::Invite { .. } => return Err(FleetError::NoNetwork),
+            TrustCall::UsableLabels => TrustResponse::UsableLabels(self.cassette().usable_labels()),
+            TrustCall::Accepts(producers, accept) => {
+                TrustResponse::Accepts(self.accepts(&producers, &or_default(accept)))
+            }
             TrustCall::Labels => {
                 TrustResponse::Labels(self.run_blocking(move || Ok(node.own_labels())).await?)
             }
@@ -93,6 +111,16 @@ impl Node {
 
     pub(super) fn refutations(&self, topics: &[Topic], accept: &Accept) -> Vec<Disagreement> {
         self.cassette().refutations(Some(topics), self.unix_micros()).counting_for(accept)
+    }
+
+    fn accepts(&self, producers: &BTreeSet<Producer>, accept: &Accept) -> bool {
+        // A short-lived member whose time is up has done nothing wrong.
+        let trust = self.cassette().trust();
+        let is_expelled = |node| trust.as_ref().is_some_and(|it| it.members.is_expelled(node));
+        producers.iter().all(|&Producer { node, label }| {
+            let is_listed = accept.allows(node) || accept.lists_label(label);
+            node == self.id() || (is_listed && !is_expelled(node))
+        })
     }
 
     /// See [`Refutations::reported`].
@@ -140,7 +168,7 @@ impl Node {
 
     /// Gives a label to a member that this node has invited. Simulated nodes use no invitations.
     #[cfg(all(test, unix, feature = "cli", feature = "sim"))]
-    pub(crate) async fn give_label(&self, member: crate::id::NodeId, label: Label) {
+    pub(crate) async fn give_label(&self, member: NodeId, label: Label) {
         let members = self.cassette().trust().unwrap().members;
         let grant = members.current_grant(self.id(), member, crate::membership::Role::Member);
         let signed = members.sign_label(&self.inner.identity, grant.unwrap(), label);

@@ -46,6 +46,7 @@ pub use self::trust::Trust;
 use crate::id::NodeId;
 use crate::identity::{Signature, Signer, Verifier};
 use crate::limits::MAX_GRANTS;
+use crate::request::Label;
 
 /// Domain separation prefix of the bytes that are signed for a grant.
 const GRANT_CONTEXT: &[u8] = b"evalmesh 2026-12-18 grant v1\0";
@@ -191,6 +192,9 @@ pub struct Members {
     /// By the node that has the label.
     labels: BTreeMap<NodeId, LabelGrant>,
     label_digest: u64,
+    labels_in_force: BTreeSet<Label>,
+    /// As [`Trust::lost_at`], for members and answers with a label. That type cannot grow.
+    pub(crate) label_lost_at: u64,
 }
 
 impl Members {
@@ -209,6 +213,8 @@ impl Members {
             digest: 0,
             labels: BTreeMap::new(),
             label_digest: 0,
+            labels_in_force: BTreeSet::new(),
+            label_lost_at: 0,
         };
         members.recompute();
         members
@@ -251,6 +257,11 @@ impl Members {
     /// The subjects of all revocations.
     pub(crate) fn revoked(&self) -> BTreeSet<NodeId> {
         self.grants.values().filter(|grant| grant.role.is_none()).map(|grant| grant.node).collect()
+    }
+
+    /// Whether a node was put out. The grant of a short-lived member whose time is up is gone.
+    pub(crate) fn is_expelled(&self, node: NodeId) -> bool {
+        !self.is_member(node) && self.grants.values().any(|grant| grant.node == node)
     }
 
     /// All nodes with a role.

@@ -88,12 +88,11 @@ fn model_table(models: &[Model]) -> String {
 pub(in crate::cli) fn flaky(args: &Args) -> Result<u8, Failure> {
     let data_dir = args.node.data.resolve()?;
     let kind = FLAKY.parse().map_err(EvalError::from)?;
-    let (disagreements, records) = runtime()?.block_on(async {
+    let (disagreements, records, names) = runtime()?.block_on(async {
         let node = args.node.connect().await?;
         let records = node.call(calls::select(Selection::Kind(kind), MAX_FLAKY)).await?;
-        Ok::<_, Failure>((node.disagreements().await?, records))
+        Ok::<_, Failure>((node.disagreements().await?, records, Names::ask(&node).await?))
     })?;
-    let names = Names::saved(&data_dir);
     let copies = ArgumentCopies::in_directory(&data_dir);
     let rows = disagreements.iter().take(MAX_FLAKY).map(|it| describe(it, &names, &copies));
     print_text(&rows.collect::<Result<String, _>>()?)?;

@@ -6,14 +6,16 @@
 //! There are two keys. The shared one is the same in every checkout. Answers that are in doubt, or
 //! that need what the command left in caches, stand under a key that only this folder has.
 
+mod before;
 mod conflicts;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::before::Before;
 use super::download::Downloads;
 use super::verdict::{self, Verdict};
 use crate::client::Host;
@@ -29,9 +31,10 @@ use crate::id::{ContentId, Digest};
 use crate::limits::MAX_RECORD;
 use crate::memo::entry::{self, Entry, Key};
 use crate::memo::lists::Lists;
-use crate::memo::refuted::Refuted;
+use crate::memo::refuted::{Refuted, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
+use crate::node::trust::Producer;
 use crate::record::{Evaluated, Record, Root, RootKind, Trace};
 use crate::reply::Reply;
 
@@ -55,6 +58,8 @@ pub(crate) enum Scope {
 
 /// A list of inputs under one of the keys.
 pub(crate) type ListId = (Scope, Digest);
+
+type Fingerprints = HashMap<Input, Digest, foldhash::fast::RandomState>;
 
 /// The state of one list of inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +87,8 @@ pub(crate) struct Cache<'a> {
     /// The states that it has found so far. They are those from before the command's run.
     pub(crate) states: Vec<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
-    fingerprints: HashMap<Input, Digest, foldhash::fast::RandomState>,
+    fingerprints: Fingerprints,
+    looked_up_at: SystemTime,
     /// How long the command took when the newest of its lists was recorded.
     pub(crate) took_before: Option<Duration>,
     /// The list of the latest state.
@@ -91,6 +97,8 @@ pub(crate) struct Cache<'a> {
     pub(crate) used: Option<Used>,
     /// The id and origin of the answer that was found or committed last.
     pub(crate) answer: Option<(ContentId, Origin)>,
+    /// The same answer, if the command is a part.
+    pub(crate) part: Option<UsedPart>,
     /// Why the newest answer that the lookup found was not replayed.
     pub(crate) declined: Option<Unreplayable>,
     /// The refutations that apply to the present lookup.
@@ -114,7 +122,9 @@ impl<'a> Cache<'a> {
             untried: VecDeque::new(),
             states: Vec::new(),
             fingerprints: HashMap::default(),
+            looked_up_at: SystemTime::UNIX_EPOCH,
             took_before: None,
+            part: None,
             latest: None,
             used: None,
             answer: None,
@@ -130,16 +140,19 @@ impl<'a> Cache<'a> {
     /// Begins a lookup. `first` is tried before the lists that the keys lead to.
     pub(crate) async fn begin(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
         (self.untried, self.states, self.fingerprints) = Default::default();
+        self.looked_up_at = crate::commands::wall_clock();
         self.untried.extend(first);
         let in_folder = self.question.part.is_none().then_some(Scope::Folder);
         for scope in [Scope::Shared].into_iter().chain(in_folder) {
-            let mut summaries = self.lists(scope).summaries().await?;
-            let exists = |name: &Vec<u8>| self.question.dirs.path(name).symlink_metadata().is_ok();
-            summaries.retain(|summary| summary.witnesses.iter().all(exists));
-            self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
-            for summary in summaries.iter().take(MAX_LISTS_TRIED) {
-                if !self.untried.contains(&(scope, summary.list)) {
-                    self.untried.push_back((scope, summary.list));
+            for mut summaries in self.lists(scope).summaries().await? {
+                let dirs = &self.question.dirs;
+                let exists = |name: &Vec<u8>| dirs.path(name).symlink_metadata().is_ok();
+                summaries.retain(|summary| summary.witnesses.iter().all(exists));
+                self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
+                for summary in summaries.iter().take(MAX_LISTS_TRIED) {
+                    if !self.untried.contains(&(scope, summary.list)) {
+                        self.untried.push_back((scope, summary.list));
+                    }
                 }
             }
         }
@@ -179,6 +192,11 @@ impl<'a> Cache<'a> {
                 if !self.holds(reply.status.is_ok(), &Manifest::parts_of(&reply)).await? {
                     continue;
                 }
+                if self.question.part.is_some() {
+                    let Some(record) = self.host.record_of(entry.id).await? else { continue };
+                    let producer = Producer { node: record.producer, label: record.label() };
+                    self.part = Some(self.as_part(state, Some(producer))?);
+                }
                 self.answer = Some((entry.id, origin));
                 if let Some((list, inputs)) = self.latest.take()
                     && (self.question.embedding.is_some() || self.question.part.is_some())
@@ -196,13 +214,15 @@ impl<'a> Cache<'a> {
     /// Finds the states of all lists that were not tried yet.
     pub(crate) async fn find_all_states(&mut self) -> Result<(), EvalError> {
         while self.next_state().await?.is_some() {}
-        self.fingerprints = HashMap::default();
         Ok(())
     }
 
     /// Records the answer of a run, if the module's invariant allows it.
     pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
-        let Answer { reply, inputs, for_replay, doubt, .. } = answer;
+        let Answer { reply, inputs, for_replay, doubt, unfit, .. } = answer;
+        if self.has_read_an_edit(&inputs) {
+            self.states.clear();
+        }
         let needs_folder = doubt.is_some() || for_replay.keys().any(|it| it.kind == Kind::Stamp);
         let scope_of = |is_local: bool| if is_local { Scope::Folder } else { Scope::Shared };
         let mut all_inputs = inputs.clone();
@@ -221,12 +241,18 @@ impl<'a> Cache<'a> {
         let mut states: Vec<_> = self.states.iter().copied().filter(is_comparable).collect();
         states.extend(of_verdict.map(|(state, _)| state).filter(|it| !self.states.contains(it)));
         states.push(state);
-        self.admit(&states, state, &reply).await?;
+        match (self.admit(&states, state, &reply).await, unfit) {
+            (Ok(()) | Err(Unrecordable::FirstFailure), Some(reason)) => return Err(reason),
+            (admitted, _) => admitted?,
+        }
         let entry = self.entry(ANSWER_KIND, state)?;
         entry.put(self.traced(reply.clone(), &all_inputs)).await?;
         self.answer = Some((entry.id, Origin::Computed));
         let list = (state.scope, list);
         if is_part {
+            self.part = Some(self.as_part(state, None)?);
+        }
+        if self.question.is_compiler() {
             return Ok(list);
         }
         let mut verdict = entry::encode(&Verdict::new(self.question, &reply, entry.id, doubt));
@@ -235,6 +261,10 @@ impl<'a> Cache<'a> {
         let (verdict_state, verdict_inputs) =
             of_verdict.map_or((state, &all_inputs), |it| (it.0, &inputs));
         let [exact, latest] = self.verdicts(verdict_state)?;
+        if is_part {
+            exact.put(verdict).await?;
+            return Ok(list);
+        }
         let newest = self.host.entry(NEWEST_KIND, self.key(Scope::Shared))?;
         tokio::try_join!(
             newest.put(entry::encode(&(self.entry_key(state), crate::node::unix_micros()))),
@@ -246,6 +276,16 @@ impl<'a> Cache<'a> {
             self.used = Some(Used { id: entry.id, reply, list, inputs: all_inputs });
         }
         Ok(list)
+    }
+
+    fn as_part(
+        &self,
+        state: State,
+        replayed_from: Option<Producer>,
+    ) -> Result<UsedPart, EvalError> {
+        let verdict =
+            if self.question.is_compiler() { None } else { Some(self.verdicts(state)?[0].id) };
+        Ok(UsedPart { answer: self.entry(ANSWER_KIND, state)?.id, verdict, replayed_from })
     }
 
     /// Fetches the record of the newest answer, if that is on another node.
@@ -284,15 +324,18 @@ impl<'a> Cache<'a> {
         Ok(retracted)
     }
 
-    /// Retracts the answers of the parts of these states' answers.
-    pub(crate) async fn retract_parts(&self) -> Result<(), EvalError> {
+    /// The ids of the parts of the lookup's answers, on any kind of terminal.
+    pub(crate) async fn part_ids(&self) -> Result<BTreeSet<ContentId>, EvalError> {
+        let mut parts = Vec::new();
         for state in &self.states {
             let answer = self.entry(ANSWER_KIND, *state)?.get().await?;
-            for id in answer.as_ref().and_then(Manifest::of).into_iter().flat_map(|it| it.parts) {
-                self.host.forget(crate::node::Forget::Answer(id)).await?;
-            }
+            parts.extend(answer.iter().flat_map(Manifest::parts_of));
+            let verdict = self.verdicts(*state)?[0].get().await?;
+            parts.extend(
+                verdict.iter().filter_map(entry::decode::<Verdict>).flat_map(|it| it.parts),
+            );
         }
-        Ok(())
+        Ok(parts.iter().flat_map(UsedPart::ids).collect())
     }
 
     /// The verdict of the last run with the same variables, and that of the last run with any.

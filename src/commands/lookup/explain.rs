@@ -23,6 +23,7 @@ use crate::record::{Record, Root, RootKind};
 
 /// Limit on the differences that a message names.
 const MAX_LISTED: usize = 5;
+const REFUTED: &str = "its earlier answer was refuted, and it has not been cached since";
 const OTHER_STREAMS: &str = "its standard streams differ: which are terminals and how wide, \
                              whether they are merged, or the kind of standard input";
 
@@ -50,6 +51,7 @@ pub(crate) async fn ran(
         },
         None => Err(match &cache.declined {
             Some(reason) => vec![reason.to_string()],
+            None if cache.was_refuted() => vec![REFUTED.to_owned()],
             None => or_else_unknown(differences(&cache, &history, true).await?),
         }),
     };
@@ -96,6 +98,7 @@ pub(crate) async fn explain(
             reasons.push(hint.to_owned());
             reasons
         }
+        (None, _) if cache.was_refuted() => vec![REFUTED.to_owned()],
         (Some(_), _) => vec![OTHER_STREAMS.to_owned()],
         (None, differing) => or_else_unknown(differing),
     };

@@ -9,6 +9,7 @@ use crate::commands::key::question::Question;
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::record::answer::Manifest;
 use crate::id::{ContentId, Digest};
+use crate::memo::refuted::UsedPart;
 use crate::reply::{Reply, Status};
 
 /// The kind of their records.
@@ -26,8 +27,8 @@ pub(crate) struct Verdict {
     pub(crate) names: BTreeSet<String>,
     /// Makes each run's verdict a new one, whose age begins anew.
     recorded_at: u64,
-    /// The ids of the answers of its parts.
-    pub(crate) parts: Vec<ContentId>,
+    /// The answers of its parts.
+    pub(crate) parts: Vec<UsedPart>,
 }
 
 impl Verdict {

@@ -47,8 +47,9 @@ pub(crate) struct Terms {
 /// How it has ended.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct End {
-    /// `None` after a signal.
+    /// `None` after a signal from outside.
     pub(super) code: Option<i32>,
+    pub(super) has_crashed: bool,
     pub(super) left_running: bool,
     pub(super) untracked: Vec<Untracked>,
     /// `None` if there was too much.

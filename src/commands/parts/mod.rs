@@ -35,26 +35,24 @@ pub(crate) use self::store::PartCache;
 use self::store::Store;
 use super::config::part::{PartKind, PartRule};
 use super::key::question::Question;
-use super::lookup::cache::{Cache, Used};
+use super::lookup::cache::{Before, Cache, Used};
 use super::lookup::download::Downloads;
 use super::reasons::no_part::NoPart;
 use super::reasons::unrecordable::Unrecordable;
 use super::reasons::unreplayable::Unreplayable;
-use super::record::answer::Manifest;
+use super::record::answer::{Answer, Manifest};
 use super::watcher::Watcher;
 use super::watcher::interference::Writes;
 use super::workspace::history::{CheapParts, History};
 use super::workspace::origins::Origins;
 use super::{now, with_probability};
 use crate::client::Policy;
-use crate::id::{ContentId, Digest};
+use crate::id::Digest;
+use crate::memo::refuted::UsedPart;
 use crate::observe::{EventSink, Untracked};
 
 /// A test or script that ends sooner costs less than its lookup and its record.
 const MIN_DURATION: Duration = Duration::from_millis(20);
-
-/// Stands for the status of a part that a signal has ended.
-const CRASHED: i32 = 128;
 
 /// A stand-in forks a supervisor, which forks the program.
 const FORKS_OF_STAND_IN: i32 = 2;
@@ -74,8 +72,9 @@ pub(crate) struct Tally {
     pub(crate) differing_files: BTreeSet<PathBuf>,
     /// Why there were no parts from some moment on.
     pub(crate) lost: Option<Unrecordable>,
-    /// The ids of their answers.
-    pub(super) ids: Vec<ContentId>,
+    /// Their answers.
+    pub(super) used: Vec<UsedPart>,
+    pub(super) has_flaky: bool,
 }
 
 /// Receives the events of a command that may have parts.
@@ -148,10 +147,10 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.store.wait_for_all_but(0);
         self.note_missing_stand_ins();
         self.history.save_cheap_parts(&self.cheap);
-        let Store { ids, mut uncached, differing_files, lost, .. } = self.store;
+        let Store { used, flaky, mut uncached, differing_files, lost, .. } = self.store;
         // Only the first few are shown.
         uncached.sort_by_key(|(_, why)| why.is_routine());
-        Tally { uncached, differing_files, lost, ids, ..self.tally }
+        Tally { uncached, differing_files, lost, used, has_flaky: flaky > 0, ..self.tally }
     }
 
     /// Looks up the part of the current process. `None` if it is no part after all.
@@ -196,6 +195,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             match self.replay(&question, kind, &used, &manifest) {
                 Ok(order) => {
                     debug!(part = %host.redact(&question.line()), id = %used.id, "replayed");
+                    self.store.used.extend(cache.part.iter().chain(&manifest.parts));
                     self.tally.cached += 1;
                     let saved = manifest.cost.as_found.saturating_sub(started.elapsed());
                     *self.tally.saved.get_or_insert_default() += saved;
@@ -207,12 +207,21 @@ impl<'a, 'w> Parts<'a, 'w> {
         debug!(part = %host.redact(&question.line()), must_run, "runs");
         self.tally.declined.extend(cache.declined.take().map(|why| (question.line(), why)));
         self.store.call(cache.find_all_states())?;
-        self.store.downloads.merge(cache.downloads);
+        self.store.downloads.merge(std::mem::take(&mut cache.downloads));
+        self.store.flaky += usize::from(cache.is_flaky());
+        let before = cache.suspend();
+        self.start(&question, before);
+        Some(Order::Run)
+    }
+
+    /// Begins to follow the run of the current process's part.
+    fn start(&mut self, question: &Arc<Question>, before: Before) {
         let (origins, mark) = (Arc::clone(&self.origins), self.writes.mark());
-        let mut running = Running::new(Arc::clone(&question), origins, cache.states, mark);
+        let mut running = Running::new(Arc::clone(question), origins, before, mark);
         if !question.is_implicit() {
             self.store.wait_for_all_but(0);
-            running.parts_before = self.store.ids.len();
+            running.parts_before = self.store.used.len();
+            running.flaky_before = self.store.flaky;
         }
         self.running.insert(self.current, running);
         let known = &mut self.processes[self.current];
@@ -223,7 +232,6 @@ impl<'a, 'w> Parts<'a, 'w> {
             known.forks = Some(-FORKS_OF_STAND_IN);
         }
         self.tally.ran += 1;
-        Some(Order::Run)
     }
 
     /// Restores the files of an answer, as if the current process had made them.
@@ -253,18 +261,16 @@ impl<'a, 'w> Parts<'a, 'w> {
                 Order::Fail(error.to_string())
             }
         };
-        self.store.ids.push(used.id);
-        self.store.ids.extend(&manifest.parts);
         Ok(order)
     }
 
-    /// The ids of the parts within a nested run, and of those that ended beside it.
-    fn parts_within(&mut self, running: &Running) -> Vec<ContentId> {
+    /// The parts within a nested run, and those that ended beside it.
+    fn parts_within(&mut self, running: &Running) -> Vec<UsedPart> {
         if running.question().is_implicit() {
             return Vec::new();
         }
         self.store.wait_for_all_but(0);
-        self.store.ids[running.parts_before..].to_vec()
+        self.store.used[running.parts_before..].to_vec()
     }
 
     /// Records the part of the current process, if it can be replayed.
@@ -272,43 +278,46 @@ impl<'a, 'w> Parts<'a, 'w> {
         let Some(mut running) = self.running.remove(&self.current) else { return };
         let share = self.shares.end(self.current, now());
         // The observer does not follow signals to a stand-in.
-        let was_signalled = end.untracked.contains(&Untracked::Signal);
-        if was_signalled {
+        if end.untracked.contains(&Untracked::Signal) {
             self.on_untracked(Untracked::Signal);
         }
         let question = Arc::clone(running.question());
         // A failed check is noted, so that a later success is known to be luck. Other failures
         // only refute answers.
         let is_unwanted = end.code != Some(0) && !question.is_check;
-        if is_unwanted && running.states.is_empty() {
+        if is_unwanted && running.before.is_new() {
             return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::Failed));
         }
         if let Some((rule, line)) = self.processes[self.current].rule
             && rule.kind != PartKind::Compiler
             && end.code == Some(0)
-            && running.states.is_empty()
+            && running.before.is_new()
             && running.took() < MIN_DURATION
         {
             self.cheap.add(line);
             return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::TooQuick));
         }
-        let code = end.code;
+        let End { code, has_crashed, .. } = end;
         let inner = self.parts_within(&running);
+        let has_flaky_part = !question.is_implicit() && self.store.flaky > running.flaky_before;
+        let unfit = Unrecordable::of_comparable(has_crashed, has_flaky_part);
         let finished = match running.finish(end, share, self.writes, inner) {
             Ok(_) if is_unwanted => Err(Unrecordable::NoPart(NoPart::Failed)),
-            finished => finished,
+            finished => finished.map(|answer| Answer { unfit, ..answer }),
         };
         match finished {
             Ok(answer) => {
                 let kind = question.part_kind().unwrap_or_default();
                 let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());
                 self.each_watcher(|watcher| watcher.adopt_conditions(kind, inputs()));
-                self.store.record(question, running.states, answer);
+                self.store.record(question, running.before, answer);
             }
             Err(reason) => {
-                let has_crashed = code.is_none() && !was_signalled;
-                if has_crashed || (code != Some(0) && reason.leaves_status_valid()) {
-                    self.store.note_failure(&question, running.states, code.unwrap_or(CRASHED));
+                if let Some(code) = code
+                    && code != 0
+                    && reason.leaves_status_valid()
+                {
+                    self.store.note_failure(&question, running.before, code);
                 }
                 self.store.decline(question.line(), reason);
             }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use super::message::End;
 use crate::commands::key::input::Kind;
 use crate::commands::key::question::Question;
-use crate::commands::lookup::cache::State;
+use crate::commands::lookup::cache::Before;
 use crate::commands::progress::Progress;
 use crate::commands::reasons::no_part::NoPart;
 use crate::commands::reasons::unrecordable::Unrecordable;
@@ -16,7 +16,7 @@ use crate::commands::watcher::interference::{Mark, Writes};
 use crate::commands::watcher::{Changed, Watcher};
 use crate::commands::workspace::origins::Origins;
 use crate::commands::{FILE_CLOCK_LAG, wall_clock};
-use crate::id::ContentId;
+use crate::memo::refuted::UsedPart;
 use crate::observe::{EventSink, Process};
 
 /// `None` once the part has ended.
@@ -37,9 +37,11 @@ pub(super) struct Running {
     announced: usize,
     started: SystemTime,
     /// What its lookup found.
-    pub(super) states: Vec<State>,
+    pub(super) before: Before,
     /// For a nested run: how many parts of the command had answers when it began.
     pub(super) parts_before: usize,
+    /// Likewise, how many had turned out to be flaky.
+    pub(super) flaky_before: usize,
     /// Where it began among the findings of [`Writes`].
     began: Mark,
 }
@@ -48,14 +50,21 @@ impl Running {
     pub(super) fn new(
         question: Arc<Question>,
         origins: Arc<Origins>,
-        states: Vec<State>,
+        before: Before,
         began: Mark,
     ) -> Self {
         let watcher = Owned::new((question, origins), |(question, origins)| {
             Some(Watcher::new(question, origins, Progress::default()))
         });
-        let mut running =
-            Self { watcher, parts_before: 0, announced: 0, started: wall_clock(), states, began };
+        let mut running = Self {
+            watcher,
+            parts_before: 0,
+            flaky_before: 0,
+            announced: 0,
+            started: wall_clock(),
+            before,
+            began,
+        };
         running.announce(Process { parent: None, program: None });
         running
     }
@@ -86,7 +95,7 @@ impl Running {
         end: End,
         share: f64,
         writes: &Writes,
-        parts: Vec<ContentId>,
+        parts: Vec<UsedPart>,
     ) -> Result<Answer, Unrecordable> {
         let (began, ended) = (self.began, writes.mark());
         let (run, took) = (self.started - FILE_CLOCK_LAG..wall_clock(), self.took());

@@ -60,8 +60,13 @@ pub(crate) fn stand_in(
                 // Only errors of the system come before the program has started.
                 Err(error) => return error.raw_os_error().is_none().then_some(Err(error)),
             };
-            let (code, left_running) = (ended.status.code(), ended.left_running);
-            ask(Message::End(End { code, left_running, ..recorder.end }));
+            let crash = crate::commands::crash_status(ended.status);
+            ask(Message::End(End {
+                code: ended.status.code().or(crash),
+                has_crashed: crash.is_some(),
+                left_running: ended.left_running,
+                ..recorder.end
+            }));
             match ended.output_error {
                 // The program wrote to a pipe of ours, and could not see the error.
                 Some(error) if ended.status.success() && error != io::ErrorKind::BrokenPipe => {

@@ -14,12 +14,12 @@ use tokio::time::timeout;
 
 use crate::client::Host;
 use crate::commands::key::question::Question;
-use crate::commands::lookup::cache::{Cache, State};
+use crate::commands::lookup::cache::{Before, Cache};
 use crate::commands::lookup::download::Downloads;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
 use crate::error::EvalError;
-use crate::id::ContentId;
+use crate::memo::refuted::UsedPart;
 
 /// After a call that takes longer, the rest of the command has no parts.
 const NODE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -39,7 +39,7 @@ pub(crate) struct PartCache {
 type Commit = JoinHandle<Result<Committed, Unrecordable>>;
 
 struct Committed {
-    id: Option<ContentId>,
+    part: Option<UsedPart>,
     differing_files: BTreeSet<PathBuf>,
 }
 
@@ -50,8 +50,10 @@ pub(super) struct Store {
     /// How the node has failed. From then on there are no parts.
     pub(super) lost: Option<Unrecordable>,
     pending: VecDeque<(Arc<Question>, Commit)>,
-    /// The ids of the answers that were replayed or recorded.
-    pub(super) ids: Vec<ContentId>,
+    /// The answers that were replayed or recorded.
+    pub(super) used: Vec<UsedPart>,
+    /// How often a part was found to be flaky.
+    pub(super) flaky: usize,
     /// The command lines of the parts that were not recorded, with the reasons.
     pub(super) uncached: Vec<(String, Unrecordable)>,
     /// The files that parts have written with other contents than before.
@@ -61,14 +63,15 @@ pub(super) struct Store {
 impl Store {
     /// Must be called on a blocking thread of the host's runtime.
     pub(super) fn new(cache: PartCache) -> Self {
-        let (ids, uncached) = Default::default();
+        let (used, uncached) = Default::default();
         Self {
             cache,
             downloads: Downloads::default(),
             runtime: Handle::current(),
             lost: None,
             pending: VecDeque::new(),
-            ids,
+            used,
+            flaky: 0,
             uncached,
             differing_files: BTreeSet::new(),
         }
@@ -100,8 +103,8 @@ impl Store {
         self.lost.get_or_insert(why);
     }
 
-    /// Begins to record an answer. `states` are those that its lookup found.
-    pub(super) fn record(&mut self, question: Arc<Question>, states: Vec<State>, answer: Answer) {
+    /// Begins to record an answer.
+    pub(super) fn record(&mut self, question: Arc<Question>, before: Before, answer: Answer) {
         self.wait_for_all_but(MAX_PENDING - 1);
         if self.lost.is_some() {
             return;
@@ -112,27 +115,25 @@ impl Store {
         let is_verifying = self.cache.is_fresh || self.cache.verified_percent > 0.0;
         let commit = async move || {
             let mut cache = Cache::new(&host, &own);
-            cache.states = states;
+            cache.resume(before);
             cache.is_verifying = is_verifying;
             cache.downloads = downloads;
             let silent = |_| Unrecordable::silent_node();
             timeout(NODE_TIMEOUT, Box::pin(cache.commit(answer))).await.map_err(silent)??;
-            Ok(Committed {
-                id: cache.answer.map(|(id, _)| id),
-                differing_files: cache.differing_files,
-            })
+            Ok(Committed { part: cache.part, differing_files: cache.differing_files })
         };
         self.pending
             .push_back((question, self.runtime.spawn_blocking(move || runtime.block_on(commit()))));
     }
 
     /// Refutes the answers of a part that has failed, and has no answer of its own.
-    pub(super) fn note_failure(&mut self, question: &Question, states: Vec<State>, status: i32) {
+    pub(super) fn note_failure(&mut self, question: &Question, before: Before, status: i32) {
         let host = self.cache.host.clone();
         let mut cache = Cache::new(&host, question);
-        cache.states = states;
+        cache.resume(before);
         cache.downloads = self.downloads.clone();
-        self.call(Box::pin(cache.note_unrecorded(status)));
+        let is_flaky = self.call(Box::pin(cache.note_unrecorded(status)));
+        self.flaky += usize::from(is_flaky == Some(true));
     }
 
     /// Waits until no more than `count` answers are still being recorded.
@@ -140,14 +141,15 @@ impl Store {
         let excess = self.pending.len().saturating_sub(count);
         for (question, commit) in self.pending.drain(..excess).collect::<Vec<_>>() {
             match self.runtime.block_on(commit) {
-                Ok(Ok(Committed { id, differing_files })) => {
-                    self.ids.extend(id);
+                Ok(Ok(Committed { part, differing_files })) => {
+                    self.used.extend(part);
                     self.differing_files.extend(differing_files);
                 }
                 Ok(Err(reason)) => {
                     if matches!(reason, Unrecordable::Node(_)) {
                         self.lose(reason.clone());
                     }
+                    self.flaky += usize::from(reason == Unrecordable::Flaky);
                     self.decline(question.line(), reason);
                 }
                 Err(error) => self.lose(Unrecordable::Node(error.to_string())),

@@ -73,6 +73,8 @@ pub(crate) enum Unrecordable {
     FirstFailure,
     /// It has had different results with identical inputs.
     Flaky,
+    /// One of its parts is flaky, so its own result may be luck.
+    FlakyPart,
     /// The node could not record it.
     Node(String),
 }
@@ -81,6 +83,11 @@ impl Unrecordable {
     /// See [`NoPart::is_routine`].
     pub(crate) fn is_routine(&self) -> bool {
         matches!(self, Self::NoPart(why) if why.is_routine())
+    }
+
+    /// The reason for a run whose inputs and status are known, if there is one.
+    pub(crate) fn of_comparable(has_crashed: bool, has_flaky_part: bool) -> Option<Self> {
+        has_crashed.then_some(Self::Signal).or(has_flaky_part.then_some(Self::FlakyPart))
     }
 
     pub(crate) fn silent_node() -> Self {
@@ -108,6 +115,7 @@ impl Unrecordable {
                 self,
                 Self::ChangedDuringRun(_)
                     | Self::Contact
+                    | Self::Untracked(Untracked::StandardInput | Untracked::Descriptor)
                     | Self::InDoubt(_)
                     | Self::RunningProgram(_)
             )
@@ -167,6 +175,7 @@ impl fmt::Display for Unrecordable {
             Self::FirstFailure => {
                 write!(f, "a failure is cached only after it has happened twice in the same way")
             }
+            Self::FlakyPart => write!(f, "one of its parts is flaky; see `evalmesh flaky`"),
             Self::Flaky => write!(f, "it ended differently before, with the same files"),
             Self::Node(reason) => write!(f, "{reason}"),
         }

@@ -11,6 +11,8 @@ pub(crate) enum Unreplayable {
     Refuted,
     #[error("one of its parts has ended differently since; see `evalmesh flaky`")]
     RefutedPart,
+    #[error("it was made with a part from a node that is not accepted")]
+    ForeignPart,
     #[error("it has passed with the same files, but has failed since")]
     Failed,
     /// The file is neither as the command found it, nor generated. Or its directory is gone.

@@ -31,7 +31,8 @@ use crate::commands::watcher::{Observed, OfTools, terminal};
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
-use crate::id::{ContentId, Digest};
+use crate::id::Digest;
+use crate::memo::refuted::UsedPart;
 use crate::memo::state::BaseDirs;
 use crate::observe;
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
@@ -49,6 +50,8 @@ pub(crate) struct Answer {
     pub(crate) doubt: Option<Doubt>,
     /// The argument that forbids a replay. The answer is then recorded only for `evalmesh ran`.
     pub(crate) always_runs: Option<String>,
+    /// Why it is only held against other runs, and not recorded.
+    pub(crate) unfit: Option<Unrecordable>,
 }
 
 /// The instructions for replaying a reply.
@@ -62,8 +65,8 @@ pub(crate) struct Manifest {
     last_run_files: Vec<(Bytes, Digest)>,
     pub(crate) doubt: Option<Doubt>,
     pub(crate) cost: Cost,
-    /// The ids of the answers of its parts.
-    pub(crate) parts: Vec<ContentId>,
+    /// The answers of its parts.
+    pub(crate) parts: Vec<UsedPart>,
     is_replayable: bool,
     /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
     ended_at: SystemTime,
@@ -164,7 +167,7 @@ impl Answer {
             facts: Facts::default(),
         };
         let Observed { doubt, always_runs, .. } = observed;
-        Ok(Self { reply, inputs, for_replay, doubt, always_runs })
+        Ok(Self { reply, inputs, for_replay, doubt, always_runs, unfit: None })
     }
 }
 
@@ -252,8 +255,8 @@ impl Manifest {
         Some((postcard::from_bytes(manifest.data.bytes()?).ok()?, data))
     }
 
-    /// The ids of the answers of a reply's parts.
-    pub(crate) fn parts_of(reply: &Reply) -> Vec<ContentId> {
+    /// The answers of a reply's parts.
+    pub(crate) fn parts_of(reply: &Reply) -> Vec<UsedPart> {
         Self::with_data(reply).map(|(manifest, _)| manifest.parts).unwrap_or_default()
     }
 

@@ -33,7 +33,7 @@ use crate::commands::watcher::output::Output;
 use crate::commands::workspace::git;
 use crate::commands::workspace::origins::{Generated, Origin};
 use crate::commands::workspace::rules::PathKind;
-use crate::id::ContentId;
+use crate::memo::refuted::UsedPart;
 
 /// What a command did.
 #[derive(Default)]
@@ -80,7 +80,7 @@ pub(in crate::commands) struct Observed {
     /// The argument that forbids a replay.
     pub(in crate::commands) always_runs: Option<String>,
     /// The ids of the answers of its parts.
-    pub(in crate::commands) parts: Vec<ContentId>,
+    pub(in crate::commands) parts: Vec<UsedPart>,
 }
 
 impl Observed {

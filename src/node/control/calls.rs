@@ -9,7 +9,7 @@
     expect(dead_code, reason = "some calls are only made by the command line")
 )]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +30,7 @@ use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvi
 use crate::node::fleet::machines::Machine;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{Items, StreamCall, StreamResponse};
-use crate::node::trust::{OwnLabels, TrustCall, TrustResponse};
+use crate::node::trust::{OwnLabels, Producer, TrustCall, TrustResponse};
 use crate::node::{Copies, Forget};
 use crate::placement::{Offer, Place, Report};
 use crate::record::{Evaluated, Record};
@@ -210,6 +210,14 @@ pub(crate) fn invite_labelled(
 ) -> Typed<Option<String>> {
     let call = TrustCall::Invite { label, uses, lifetime, member_for };
     trust!(call, TrustResponse::Invitation(line) => line).once()
+}
+
+pub(crate) fn accepts(producers: BTreeSet<Producer>, accept: Option<Accept>) -> Typed<bool> {
+    trust!(TrustCall::Accepts(producers, accept), TrustResponse::Accepts(accepts) => accepts)
+}
+
+pub(crate) fn usable_labels() -> Typed<Vec<Option<Label>>> {
+    trust!(TrustCall::UsableLabels, TrustResponse::UsableLabels(labels) => labels)
 }
 
 pub(crate) fn labels() -> Typed<OwnLabels> {

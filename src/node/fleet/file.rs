@@ -63,6 +63,9 @@ pub(crate) struct Fleet {
     pub(crate) invitations: Invitations,
     #[serde(skip)]
     pub(crate) labels: Vec<LabelGrant>,
+    /// See `Members::label_lost_at`.
+    #[serde(skip)]
+    pub(crate) label_lost_at: u64,
 }
 
 impl Fleet {
@@ -76,6 +79,7 @@ impl Fleet {
             grants: Vec::new(),
             invitations: Invitations::default(),
             labels: Vec::new(),
+            label_lost_at: 0,
         }
     }
 
@@ -84,6 +88,7 @@ impl Fleet {
         let mut members = Members::new(self.founder);
         members.merge(me, self.grants.iter().copied());
         members.merge_labels(me, self.labels.iter().copied());
+        members.label_lost_at = self.label_lost_at;
         members
     }
 
@@ -96,6 +101,7 @@ impl Fleet {
         self.lost_at = trust.lost_at;
         self.grants = trust.members.grants(trust.me).copied().collect();
         self.labels = trust.members.label_grants().collect();
+        self.label_lost_at = trust.members.label_lost_at;
         self.invitations.catch_up(trust.me, &trust.members);
     }
 }
@@ -208,7 +214,7 @@ fn decode(bytes: &[u8]) -> Option<Fleet> {
         for invitation in &mut fleet.invitations.0 {
             (invitation.label, rest) = postcard::take_from_bytes(rest).ok()?;
         }
-        (fleet.labels, rest) = postcard::take_from_bytes(rest).ok()?;
+        ((fleet.labels, fleet.label_lost_at), rest) = postcard::take_from_bytes(rest).ok()?;
     }
     (matches!(version, 1..=3) && rest.is_empty()).then_some(fleet)
 }
@@ -236,7 +242,7 @@ fn encode(fleet: &Fleet) -> postcard::Result<Vec<u8>> {
         for invitation in invitations {
             bytes = postcard::to_extend(&invitation.label, bytes)?;
         }
-        bytes = postcard::to_extend(&fleet.labels, bytes)?;
+        bytes = postcard::to_extend(&(&fleet.labels, fleet.label_lost_at), bytes)?;
     }
     Ok(bytes)
 }
@@ -267,7 +273,7 @@ mod tests {
 
         let ci = "ci".parse().unwrap();
         fleet.invitations.0[0].label = Some(ci);
-        assert_eq!(stored(&fleet), [&[3], &old[1..], &[1, 9, 0, 0], b"\x01\x02ci\0"].concat());
+        assert_eq!(stored(&fleet), [&[3], &old[1..], &[1, 9, 0, 0], b"\x01\x02ci\0\0"].concat());
         let (founder, members) = (Identity::from_seed([0; 32]), Members::new(node(0)));
         let grant = members.sign(&founder, node(3), Some(crate::membership::Role::Member));
         fleet.grants.push(grant);

@@ -21,9 +21,14 @@ use crate::tools::{Called, Tool, ToolFailure, decode};
 
 impl<A, T, E> Tool<A, T, E> {
     /// The same tool for a nested call. It gets the call stack and the tape of the calling tool,
-    /// and its directory unless it has one.
+    /// and its directory and `accept` unless it has its own.
     pub(in crate::tools) fn nested_in(&self, call: &Call) -> Result<Self, EvalError> {
         let host = call.host.tape_path().map_or_else(|| self.host.clone(), |it| self.host.tape(it));
+        let host = match (host.accepted(), call.host.accepted()) {
+            // All members would be more than the node's own setting may allow.
+            (None, Some(accept @ Accept::Only(_))) => host.accept(accept),
+            _ => host,
+        };
         let workspace = match (self.workspace.choice(), call.workspace.choice()) {
             (Choice::Own, Choice::Sealed) => {
                 let why = "a tool that runs for a peer cannot ask one that has a directory";

@@ -79,6 +79,10 @@ impl Members {
         self.labels.values().copied()
     }
 
+    pub(crate) fn labels_in_force(&self) -> &BTreeSet<Label> {
+        &self.labels_in_force
+    }
+
     /// A hash of the labels that are in force; 0 if there are none.
     pub(crate) fn label_digest(&self) -> u64 {
         self.label_digest
@@ -139,9 +143,11 @@ impl Members {
         let mut labels = std::mem::take(&mut self.labels);
         labels.retain(|node, grant| *node == me || self.is_in_force(grant));
         let in_force = labels.values().filter(|grant| self.is_in_force(grant));
+        let names = in_force.clone().map(|grant| grant.label).collect();
         let hashes = in_force.map(|it| Digest::of(&it.signed_bytes(self.founder)).fingerprint());
         self.label_digest = hashes.fold(0, |digest, hash| digest ^ hash);
         self.labels = labels;
+        self.labels_in_force = names;
     }
 
     fn is_new_label(&self, grant: &LabelGrant) -> bool {
@@ -211,6 +217,21 @@ mod tests {
         }
         assert!(members.is_member(runner) && !members.merge_labels(me, [label]));
         assert_eq!((members.label(runner), members.label_digest()), (None, 0));
+    }
+
+    #[test]
+    fn only_the_loss_of_a_labelled_member_outdates_derived_answers_with_a_label() {
+        let Fleet { founder, runner, mut members, label, .. } = fleet(true);
+        let (me, guest) = (founder.node(), NodeId::from_bytes([9; 32]));
+        members.merge_labels(me, [label]);
+        members.merge(me, [members.sign(&founder, guest, Some(Role::Member))]);
+        let mut trust =
+            crate::membership::Trust { me, members: members.clone().into(), lost_at: 0 };
+        for (node, is_outdated) in [(guest, false), (runner, true), (guest, true)] {
+            members.merge(me, members.expel(&founder, node, 0));
+            trust = trust.with_members(members.clone().into(), 1);
+            assert_eq!(trust.members.label_lost_at > 0, is_outdated);
+        }
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl Trust {
     /// Replaces the members, and advances `lost_at` if one was expelled. `now` is in microseconds
     /// since 1970.
     #[must_use]
-    pub fn with_members(self, members: Arc<Members>, now: u64) -> Self {
+    pub fn with_members(self, mut members: Arc<Members>, now: u64) -> Self {
         let revoked = members.revoked();
         // A short-lived member whose time is up has done nothing wrong.
         let has_expired = |node, inviter| {
@@ -51,14 +51,23 @@ impl Trust {
         let any_expelled = self.members.admissions().any(was_expelled);
         let lost_at = if any_expelled { now.saturating_add(REVOCATION_DELAY_MICROS) } else { 0 };
         let lost_at = self.lost_at.max(lost_at);
+        let has_label = |(node, _): &(NodeId, Admission)| self.members.label(*node).is_some();
+        let mut label_lost_at = self.members.label_lost_at;
+        if self.members.admissions().filter(has_label).any(was_expelled) {
+            label_lost_at = lost_at;
+        }
+        if members.label_lost_at != label_lost_at {
+            Arc::make_mut(&mut members).label_lost_at = label_lost_at;
+        }
         Self { members, lost_at, ..self }
     }
 
     /// Whether a record is trusted. The caller has verified its signature.
     #[must_use]
     pub fn is_trusted(&self, record: &Record) -> bool {
+        let lost_at = record.label().map_or(self.lost_at, |_| self.members.label_lost_at);
         (record.producer == self.me || self.members.is_member(record.producer))
-            && (record.upstream.is_empty() || record.began_at() > self.lost_at)
+            && (record.upstream.is_empty() || record.began_at() > lost_at)
             && self.has_fitting_label(record)
     }
 

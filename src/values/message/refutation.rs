@@ -134,11 +134,14 @@ impl Refutation {
         self.label == hash(Some(label))
     }
 
-    /// Whether its signer is a member that lacks the label that it claims.
-    pub(crate) fn has_false_label(&self, members: &Members) -> bool {
-        members.is_member(self.by)
-            && self.label != hash(None)
-            && self.label != hash(members.label(self.by))
+    /// Whether a node that gets this from the member `sender` stores it. Its signer may have left
+    /// or lost its label since, so the word of a sender that could have signed it is enough.
+    pub(crate) fn is_authorized(&self, members: &Members, sender: NodeId) -> bool {
+        let has_its_label = |node| self.label == hash(members.label(node));
+        self.label == hash(None)
+            || has_its_label(self.by)
+            || has_its_label(sender)
+            || (members.is_administrator(sender) && sender != self.by)
     }
 
     /// Whether the command ended in the other way on this node.

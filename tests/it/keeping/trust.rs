@@ -123,6 +123,84 @@ fn a_refuted_part_takes_the_commands_around_it_along() {
     assert_eq!(machine.attempt(&["ran"], &one).code, 1);
     let ended = machine.attempt(&["run", "-v"], &one);
     assert!(ended.code == 1 && ended.told.contains("one of its parts"), "{ended:?}");
+    let third = ["sh", "suite.sh", "third"];
+    let lucky = machine.behaves("true").attempt(&["run", "-v"], &third);
+    assert!(lucky.code == 0 && lucky.told.contains("parts is flaky"), "{lucky:?}");
+    assert_eq!(machine.attempt(&["run", "--forget"], &one).code, 0);
+    assert!(machine.attempt(&["run", "-v"], &third).is_cached());
+}
+
+#[test]
+fn a_parts_failure_on_other_streams_ends_its_passes() {
+    let machine = Machine::new("");
+    let [apart, merged] = ["sh suite.sh", "sh suite.sh 2>&1"].map(|line| ["sh", "-c", line]);
+    assert!(machine.behaves("true").attempt(&["run", "-v"], &apart).is_cached());
+    assert_eq!(machine.behaves("exit 1").attempt(&["run"], &merged).code, 1);
+    assert_eq!(machine.attempt(&["run"], &apart).code, 1);
+}
+
+#[test]
+fn an_own_answer_is_no_better_than_the_parts_that_it_has_replayed() {
+    let [founder, rogue] = office(["", ""]);
+    let [one, other] = ["one", "other"].map(|name| ["sh", "suite.sh", name]);
+    rogue.behaves("echo wrong").attempt(&["run"], &one);
+    founder.behaves("echo right").wait_for_hit(&one, "wrong\n");
+    assert_eq!(founder.attempt(&["run"], &other).out, "wrong\n");
+    assert_eq!(founder.attempt(&["ran"], &other).code, 0);
+    assert_eq!(founder.attempt(&["ran", "--accept", "label:ci"], &other).code, 1);
+    let id = rogue.status()["node"].as_str().expect("an id").to_owned();
+    founder.ok(&["peers", "expel", &id]);
+    assert_eq!(founder.attempt(&["run"], &other).out, "right\n");
+}
+
+#[test]
+fn a_pass_after_a_crash_is_luck() {
+    let machine = Machine::new("");
+    let mut run = machine.behaves("kill -ABRT $$").home.command(&["run", "sh", "test.sh"]);
+    let crashed = run.current_dir(machine.path("project")).output().expect("it runs");
+    assert_eq!(crashed.status.code(), None);
+    assert!(machine.behaves("true").test(&[]).told.contains("ended differently"));
+}
+
+#[test]
+fn a_run_that_has_read_an_edit_refutes_nothing() {
+    let machine = Machine::new("");
+    let write = |name: &str, text| fs::write(machine.path(name), text).expect("written");
+    machine.behaves("echo; until [ -s go ]; do sleep 0.1; done; . ./source");
+    write("project/evalmesh.toml", "ignore = ['state', 'go']");
+    write("project/source", "true");
+    write("project/go", "yes");
+    assert!(machine.test(&[]).is_cached());
+    // The second run has no answer.
+    for edit in ["exit 1", "mkfifo pipe; exit 1"] {
+        write("project/go", "");
+        let mut run = machine.home.command(&["run", "--fresh", "sh", "test.sh"]);
+        let mut run = run.current_dir(machine.path("project")).spawn().expect("it runs");
+        std::io::Read::read_exact(run.stdout.as_mut().expect("a pipe"), &mut [0]).expect("a line");
+        write("project/source", edit);
+        write("project/go", "yes");
+        assert_eq!(run.wait_with_output().expect("it ends").status.code(), Some(1));
+        write("project/source", "true");
+        assert!(machine.test(&[]).is_hit(), "{edit}");
+    }
+}
+
+#[test]
+fn a_label_does_not_hide_the_lists_of_inputs_of_others() {
+    let (desk, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&desk, &CI);
+    let on_branch = |machine: &Machine, name: &str| {
+        let script = format!("test -e {name}; echo {name}");
+        fs::write(machine.behaves("").path("project/test.sh"), script).expect("written");
+    };
+    for (machine, branch) in [(&desk, "feature"), (&runner, "main")] {
+        on_branch(machine, branch);
+        assert!(machine.test(&[]).is_cached());
+    }
+    on_branch(&desk, "main");
+    desk.wait_for_hit(&TEST, "main\n");
+    on_branch(&desk, "feature");
+    assert!(desk.test(&[]).is_hit());
 }
 
 #[test]

@@ -101,6 +101,22 @@ fn a_node_keeps_its_answer_if_it_would_not_have_used_the_retracted_one() {
 }
 
 #[test]
+fn an_inner_tool_without_an_accept_has_that_of_its_caller() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        call(&fleet, 1, 1).await;
+        let asked = fleet.spawn(0, async |node: Host| {
+            let inner = price(&node, 0);
+            let outer = node.tool("outer", 1, move |call: Call, (): ()| {
+                let inner = inner.clone();
+                async move { Ok::<_, ToolError>(call.ask(&inner, &()).await?.value) }
+            });
+            outer.accept("label:ci".parse().unwrap()).call(&()).await.unwrap().value
+        });
+        assert_eq!(asked.join().await, 0);
+    });
+}
+
+#[test]
 fn an_expired_answer_is_computed_again_in_its_place() {
     sim::fleet(2).seeds(2).run(async |fleet| {
         fleet.spawn(1, async |node: Host| {

@@ -4,6 +4,8 @@
 //! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
 //! and the fleet is told.
 
+use std::collections::BTreeSet;
+
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::lookup::flaky::is_same_failure;
 use crate::commands::lookup::verdict::Verdict;
@@ -14,7 +16,7 @@ use crate::error::EvalError;
 use crate::id::ContentId;
 use crate::memo::FLAKY;
 use crate::memo::entry::{self, Key};
-use crate::memo::refuted;
+use crate::memo::refuted::{self, UsedPart};
 use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::{Findings, OPEN_FOR};
@@ -65,10 +67,14 @@ impl Cache<'_> {
     pub(crate) async fn holds(
         &mut self,
         has_passed: bool,
-        parts: &[ContentId],
+        parts: &[UsedPart],
     ) -> Result<bool, EvalError> {
         if self.host.is_any_refuted(parts).await? {
             self.declined.get_or_insert(Unreplayable::RefutedPart);
+            return Ok(false);
+        }
+        if !self.host.accepts_all(parts).await? {
+            self.declined.get_or_insert(Unreplayable::ForeignPart);
             return Ok(false);
         }
         // A run that failed while this answer was out of its reach could not refute it. A failure
@@ -104,11 +110,12 @@ impl Cache<'_> {
         Err(Unrecordable::FirstFailure)
     }
 
-    /// For a run that has no answer, such as one that crashed: refutes those with another status.
-    /// Returns whether the command is flaky.
+    /// For a run that has no answer, as after a use of the network: refutes those with another
+    /// status. Returns whether the command is flaky.
     pub(crate) async fn note_unrecorded(&mut self, status: i32) -> Result<bool, EvalError> {
         let states = self.states.clone();
-        if states.is_empty() || (status == 0 && !self.is_verifying) {
+        if states.is_empty() || (status == 0 && !self.is_verifying) || self.may_have_read_an_edit()
+        {
             return Ok(false);
         }
         let reply = Reply { status: Status::Exit(status), ..Reply::ok("") };
@@ -121,16 +128,15 @@ impl Cache<'_> {
         Ok(is_flaky)
     }
 
-    /// Lets the states of the lookup be cached again, as far as this node may decide that.
-    pub(crate) async fn clear(&mut self) -> Result<(), EvalError> {
+    /// Lets the states of the lookup and these parts be cached again, as far as this node may.
+    pub(crate) async fn clear(&mut self, parts: &BTreeSet<ContentId>) -> Result<(), EvalError> {
         for state in &self.states {
             self.entry(FAILED_ONCE, *state)?.retract().await?;
         }
-        if self.is_flaky() {
-            self.host.call(calls::clear_refutations(self.subjects(&self.states)?)).await?;
-            self.reload(&[]).await?;
-        }
-        Ok(())
+        let mut subjects = self.subjects(&self.states)?;
+        subjects.extend(parts.iter().copied().map(Subject::of_answer));
+        self.host.call_if_known(calls::clear_refutations(subjects)).await?;
+        self.reload(&[]).await
     }
 
     /// Asks again for the refutations of the lookup's states and of these.
@@ -234,7 +240,7 @@ impl Cache<'_> {
         finding: Finding,
     ) -> Result<Vec<(Subject, Finding)>, EvalError> {
         let mut subjects = Vec::new();
-        if self.question.part.is_some() {
+        if self.question.is_compiler() {
             return Ok(subjects);
         }
         for state in states {
@@ -242,6 +248,7 @@ impl Cache<'_> {
             let verdict = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>);
             if let Some(verdict) = verdict.filter(|it| Status::Exit(it.status) != reply.status) {
                 subjects.push((Subject::in_state(self.topic()?, state.digest), finding));
+                subjects.push((Subject::of_answer(exact.id), Finding::Outdated));
                 subjects.push((Subject::of_answer(verdict.output), Finding::Outdated));
             }
         }

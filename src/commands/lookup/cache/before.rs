@@ -1,0 +1,74 @@
+//! What a lookup has found before a run, and whether that still applies to the run.
+//!
+//! Somebody may save a file between the two. The run then says nothing about the earlier state.
+
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, SystemTime};
+
+use super::{Cache, Fingerprints, State};
+use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::id::Digest;
+
+/// The end of a part's lookup, kept until its run is committed.
+pub(crate) struct Before {
+    states: Vec<State>,
+    fingerprints: Fingerprints,
+    looked_up_at: SystemTime,
+}
+
+impl Before {
+    /// Whether the part has never been recorded, with any inputs.
+    pub(crate) fn is_new(&self) -> bool {
+        self.states.is_empty()
+    }
+}
+
+impl Cache<'_> {
+    pub(crate) fn suspend(self) -> Before {
+        let Self { states, fingerprints, looked_up_at, .. } = self;
+        Before { states, fingerprints, looked_up_at }
+    }
+
+    pub(crate) fn resume(&mut self, before: Before) {
+        self.states = before.states;
+        self.fingerprints = before.fingerprints;
+        self.looked_up_at = before.looked_up_at;
+    }
+
+    /// Whether a run has found one of its inputs otherwise than the lookup did.
+    pub(super) fn has_read_an_edit(&self, inputs: &Inputs) -> bool {
+        let differs = |(input, read): (&Input, &Digest)| {
+            is_editable(input) && self.fingerprints.get(input).is_some_and(|seen| seen != read)
+        };
+        // A file that has come or gone may be an input of another kind now.
+        let has_come_or_gone = |(input, seen): (&Input, &Digest)| {
+            let is_read_as = |kind| inputs.contains_key(&Input::new(kind, input.name.clone()));
+            is_editable(input)
+                && !inputs.contains_key(input)
+                && [Kind::State, Kind::Existence, Kind::Type].into_iter().any(is_read_as)
+                && input.fingerprint(&self.question.dirs) != *seen
+        };
+        inputs.iter().any(differs) || self.fingerprints.iter().any(has_come_or_gone)
+    }
+
+    /// The same for a run whose inputs are unknown: whether any has been touched since the lookup.
+    pub(super) fn may_have_read_an_edit(&self) -> bool {
+        let dirs = &self.question.dirs;
+        let since = self.looked_up_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let is_touched = |file: std::fs::Metadata| {
+            let seconds = file.ctime().try_into().unwrap_or(0);
+            file.is_file()
+                && Duration::new(seconds, file.ctime_nsec().try_into().unwrap_or(0)) > since
+        };
+        self.fingerprints.iter().filter(|(input, _)| is_editable(input)).any(|(input, seen)| {
+            input.fingerprint(dirs) != *seen
+                || (input.kind == Kind::State
+                    && dirs.path(&input.name).metadata().is_ok_and(is_touched))
+        })
+    }
+}
+
+fn is_editable(input: &Input) -> bool {
+    use Kind::{Above, Existence, Glob, Listing, Relocatable, Type};
+    matches!(input.kind, Kind::State | Existence | Type | Listing | Relocatable | Above | Glob)
+}
