@@ -23,6 +23,7 @@ pub(crate) const OPEN_FOR: Duration = Duration::from_hours(7 * 24);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Disagreement {
     pub(crate) subject: Subject,
+    pub(crate) finding: Finding,
     /// The node that noticed it.
     pub(crate) by: NodeId,
     /// The node on which the command had ended in another way. It may be the same.
@@ -174,6 +175,7 @@ impl Refutations {
     fn describe(&self, refutation: &Refutation) -> Disagreement {
         Disagreement {
             subject: refutation.subject,
+            finding: refutation.finding,
             by: refutation.by,
             other: refutation.other(&self.trust.members),
             at: refutation.at,

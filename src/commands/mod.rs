@@ -276,9 +276,8 @@ async fn commit(
     let mut answer = match answer {
         Ok(answer) => answer,
         Err(reason) => {
-            let has_crashed = reason == Unrecordable::Signal && crash_status(status).is_some();
-            let counts = has_crashed || reason.leaves_status_valid();
-            if counts && cache.note_unrecorded(shell_status(status).into()).await? {
+            let status = shell_status(status).into();
+            if !reason.is_due_to_caller() && cache.note_unrecorded(status, &reason, None).await? {
                 return Err(Unrecordable::Flaky);
             }
             return Err(reason);
@@ -357,14 +356,14 @@ pub(crate) async fn forget(
     let mut cache = Cache::new(host, question);
     cache.begin(None).await?;
     cache.find_all_states().await?;
-    let parts = cache.part_ids().await?;
+    let parts = cache.parts().await?;
     // A refuted answer is out of use already, except for those who do not accept the refutation.
     if cache.is_flaky() {
         cache.clear(&parts).await?;
         return Ok(Forgotten::Refutation { is_cleared: !cache.is_flaky() });
     }
-    for id in &parts {
-        host.forget(crate::node::Forget::Answer(*id)).await?;
+    for id in parts.iter().filter_map(|part| part.answer).collect::<BTreeSet<_>>() {
+        host.forget(crate::node::Forget::Answer(id)).await?;
     }
     let answers = cache.retract(cache.states.iter().copied()).await?;
     cache.clear(&parts).await?;

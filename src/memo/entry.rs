@@ -94,12 +94,18 @@ impl Entry<'_> {
         Ok(self.host.is_fresh(self.id, answer.reply.answer()).await?.then_some(answer))
     }
 
-    /// As [`Self::get`], unless the value is known to be older than this.
+    /// As [`Self::get`], unless the value is known to be older than this. With `is_announced`,
+    /// only peers that are known to have it are asked.
     pub(crate) async fn get_unless_older(
         &self,
         limit: Duration,
+        is_announced: bool,
     ) -> Result<Option<Reply>, EvalError> {
-        let Some(answer) = self.answer().await? else { return Ok(None) };
+        let terms = Terms { is_announced, ..Terms::default() };
+        let answer = match self.host.lookup_on_terms(self.request.clone(), terms).await {
+            Err(EvalError::NotHeld { .. }) => return Ok(None),
+            found => found?,
+        };
         let record = self.host.record_or_successor(&answer).await?;
         let age = record.and_then(|record| record.age(self.host.now()));
         Ok(age.is_none_or(|age| age <= limit).then_some(answer.reply))

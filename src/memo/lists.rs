@@ -37,6 +37,8 @@ pub(crate) struct Summary {
     pub(crate) witnesses: Vec<Vec<u8>>,
     /// How long the computation took when the list was added.
     pub(crate) took: Duration,
+    /// When it last failed with this list, in microseconds since 1970.
+    pub(crate) failed_at: Option<u64>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -100,6 +102,7 @@ impl Lists {
         inputs: &[T],
         witnesses: Vec<Vec<u8>>,
         took: Duration,
+        has_failed: bool,
     ) -> Result<Digest, EvalError> {
         let encoded = encode(&inputs);
         let list = encoded.answer();
@@ -110,11 +113,13 @@ impl Lists {
         let label = self.labels().await?.first().copied().flatten();
         let mut summaries = self.index(label, false).await?.summaries;
         let is_same = |other: &Summary| other.list == list && other.witnesses == witnesses;
-        if !summaries.first().is_some_and(is_same) {
+        let now = crate::node::unix_micros();
+        if has_failed || !summaries.first().is_some_and(is_same) {
             summaries.retain(|other| !is_same(other));
             summaries.truncate(MAX_LISTS - 1);
-            summaries.insert(0, Summary { list, witnesses, took });
-            let index = Index { summaries, written_at: crate::node::unix_micros() };
+            summaries
+                .insert(0, Summary { list, witnesses, took, failed_at: has_failed.then_some(now) });
+            let index = Index { summaries, written_at: now };
             self.index_entry(label)?.put(encode(&index)).await?;
         }
         Ok(list)

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
-use crate::message::{Subject, Topic};
+use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::Disagreement;
 use crate::node::trust::Producer;
@@ -24,20 +24,16 @@ use crate::request::{Class, Code, Engine, Program, Request, Terms};
 #[derive(Debug, Default)]
 pub(crate) struct Refuted(Vec<Disagreement>);
 
-/// A part's answer, as the answers that were made from it name it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// A part, as the answers that were made from it name it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsedPart {
-    pub(crate) answer: ContentId,
-    /// Unlike its answer, this is refuted by a run on any kind of terminal. A compiler has none.
-    pub(crate) verdict: Option<ContentId>,
+    /// `None` if it has failed.
+    pub(crate) answer: Option<ContentId>,
+    pub(crate) subject: Subject,
+    /// The times of the subject's refutations that came before this run of it.
+    pub(crate) earlier: Vec<u64>,
     /// `None` if it ran within the command.
     pub(crate) replayed_from: Option<Producer>,
-}
-
-impl UsedPart {
-    pub(crate) fn ids(&self) -> impl Iterator<Item = ContentId> + use<> {
-        self.verdict.into_iter().chain([self.answer])
-    }
 }
 
 impl Host {
@@ -57,9 +53,15 @@ impl Host {
         Ok(accepts.unwrap_or(self.accepted().is_none()))
     }
 
+    /// Whether one of these parts was refuted since it ran.
     pub(crate) async fn is_any_refuted(&self, parts: &[UsedPart]) -> Result<bool, EvalError> {
-        let topics: Vec<_> = parts.iter().flat_map(UsedPart::ids).map(Topic::of).collect();
-        Ok(!topics.is_empty() && !self.refuted(topics).await?.is_empty())
+        if parts.is_empty() {
+            return Ok(false);
+        }
+        let refuted = self.refuted(parts.iter().map(|part| part.subject.topic()).collect()).await?;
+        let is_refuted =
+            |part: &UsedPart| refuted.times_of(part.subject).any(|at| !part.earlier.contains(&at));
+        Ok(parts.iter().any(is_refuted))
     }
 
     /// Who has made the answer that a lookup gives.
@@ -92,13 +94,25 @@ impl Refuted {
         self.0.iter().filter(|it| it.is_open)
     }
 
-    /// The key that takes the place of `key`. While a refutation is open, nothing may be used or
-    /// recorded, and this is still the key of the entries that it contradicts.
-    pub(crate) fn renew(&self, key: Digest) -> Digest {
+    /// Whether any has kept runs from being cached, now or earlier.
+    pub(crate) fn was_flaky(&self) -> bool {
+        self.0.iter().any(|it| matches!(it.finding, Finding::Flaky | Finding::Reported))
+    }
+
+    pub(crate) fn times_of(&self, subject: Subject) -> impl Iterator<Item = u64> {
+        self.0.iter().filter(move |it| it.subject == subject).map(|it| it.at)
+    }
+
+    /// What stands for a state in keys. While a refutation is open, nothing may be used or
+    /// recorded, and this still leads to the entries that it contradicts.
+    pub(crate) fn renew(&self, state: Digest) -> Digest {
+        let applies = |it: &&Disagreement| match it.finding {
+            Finding::Spurious => it.subject == Subject::in_state(it.subject.topic(), state),
+            _ => !it.is_open,
+        };
         // One run may have refuted several states, of which not all apply to each caller.
-        let runs: BTreeSet<_> =
-            self.0.iter().filter(|it| !it.is_open).map(|it| (it.at, it.by)).collect();
-        runs.into_iter().fold(key, |key, (at, by)| {
+        let runs: BTreeSet<_> = self.0.iter().filter(applies).map(|it| (it.at, it.by)).collect();
+        runs.into_iter().fold(state, |key, (at, by)| {
             Digest::of(&[key.as_bytes(), by.as_bytes(), &at.to_le_bytes()[..]].concat())
         })
     }

@@ -114,12 +114,16 @@ impl Node {
     }
 
     fn accepts(&self, producers: &BTreeSet<Producer>, accept: &Accept) -> bool {
-        // A short-lived member whose time is up has done nothing wrong.
-        let trust = self.cassette().trust();
-        let is_expelled = |node| trust.as_ref().is_some_and(|it| it.members.is_expelled(node));
+        let Some(members) = self.cassette().trust().map(|trust| trust.members) else { return true };
         producers.iter().all(|&Producer { node, label }| {
             let is_listed = accept.allows(node) || accept.lists_label(label);
-            node == self.id() || (is_listed && !is_expelled(node))
+            // A short-lived member whose time is up has done nothing wrong.
+            let is_trusted = if members.is_member(node) {
+                label.is_none() || members.label(node) == label
+            } else {
+                !members.is_expelled(node)
+            };
+            node == self.id() || (is_listed && is_trusted)
         })
     }
 

@@ -84,6 +84,8 @@ pub(crate) struct Cache<'a> {
     keys: [Digest; 2],
     /// The lists that the present lookup has not tried yet.
     untried: VecDeque<ListId>,
+    /// Those of its lists with which a run has failed, each with the time of that.
+    failed: Vec<(ListId, u64)>,
     /// The states that it has found so far. They are those from before the command's run.
     pub(crate) states: Vec<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
@@ -120,6 +122,7 @@ impl<'a> Cache<'a> {
             question,
             keys: [key, folder_key(key, &question.dirs)],
             untried: VecDeque::new(),
+            failed: Vec::new(),
             states: Vec::new(),
             fingerprints: HashMap::default(),
             looked_up_at: SystemTime::UNIX_EPOCH,
@@ -139,7 +142,7 @@ impl<'a> Cache<'a> {
 
     /// Begins a lookup. `first` is tried before the lists that the keys lead to.
     pub(crate) async fn begin(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
-        (self.untried, self.states, self.fingerprints) = Default::default();
+        (self.untried, self.failed, self.states, self.fingerprints) = Default::default();
         self.looked_up_at = crate::commands::wall_clock();
         self.untried.extend(first);
         let in_folder = self.question.part.is_none().then_some(Scope::Folder);
@@ -150,6 +153,7 @@ impl<'a> Cache<'a> {
                 summaries.retain(|summary| summary.witnesses.iter().all(exists));
                 self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
                 for summary in summaries.iter().take(MAX_LISTS_TRIED) {
+                    self.failed.extend(summary.failed_at.map(|at| ((scope, summary.list), at)));
                     if !self.untried.contains(&(scope, summary.list)) {
                         self.untried.push_back((scope, summary.list));
                     }
@@ -161,23 +165,32 @@ impl<'a> Cache<'a> {
 
     /// The state of the next list, newest first.
     pub(crate) async fn next_state(&mut self) -> Result<Option<State>, EvalError> {
-        while let Some((scope, list)) = self.untried.pop_front() {
-            let Some(inputs) = self.lists(scope).get::<Input>(list).await? else { continue };
-            let (key, dirs) = (self.key(scope), &self.question.dirs);
-            let new: Vec<_> =
-                inputs.iter().filter(|it| !self.fingerprints.contains_key(it)).collect();
-            for (input, fingerprint) in new.iter().zip(input::fingerprints(&new, dirs)) {
-                let own = input.fingerprint_in_part(self.question);
-                self.fingerprints.insert((*input).clone(), own.unwrap_or(fingerprint));
+        while let Some(list) = self.untried.pop_front() {
+            if let Some((state, inputs)) = self.state_of_list(list).await? {
+                self.states.push(state);
+                self.latest = Some((list, inputs));
+                return Ok(Some(state));
             }
-            let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
-            let state = State { scope, digest: state_of(key, fingerprinted) };
-            tracing::trace!(?scope, %list, inputs = inputs.len(), "fingerprinted a list");
-            self.states.push(state);
-            self.latest = Some(((scope, list), inputs));
-            return Ok(Some(state));
         }
         Ok(None)
+    }
+
+    /// `None` if the list is lost.
+    async fn state_of_list(
+        &mut self,
+        (scope, list): ListId,
+    ) -> Result<Option<(State, Vec<Input>)>, EvalError> {
+        let Some(inputs) = self.lists(scope).get::<Input>(list).await? else { return Ok(None) };
+        let (key, dirs) = (self.key(scope), &self.question.dirs);
+        let new: Vec<_> = inputs.iter().filter(|it| !self.fingerprints.contains_key(it)).collect();
+        for (input, fingerprint) in new.iter().zip(input::fingerprints(&new, dirs)) {
+            let own = input.fingerprint_in_part(self.question);
+            self.fingerprints.insert((*input).clone(), own.unwrap_or(fingerprint));
+        }
+        let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
+        let state = State { scope, digest: state_of(key, fingerprinted) };
+        tracing::trace!(?scope, %list, inputs = inputs.len(), "fingerprinted a list");
+        Ok(Some((state, inputs)))
     }
 
     /// The next recorded answer that holds for the inputs as they are.
@@ -195,7 +208,7 @@ impl<'a> Cache<'a> {
                 if self.question.part.is_some() {
                     let Some(record) = self.host.record_of(entry.id).await? else { continue };
                     let producer = Producer { node: record.producer, label: record.label() };
-                    self.part = Some(self.as_part(state, Some(producer))?);
+                    self.part = Some(self.as_part(state, &reply, Some(producer))?);
                 }
                 self.answer = Some((entry.id, origin));
                 if let Some((list, inputs)) = self.latest.take()
@@ -217,7 +230,7 @@ impl<'a> Cache<'a> {
         Ok(())
     }
 
-    /// Records the answer of a run, if the module's invariant allows it.
+    /// Records the answer of a run, unless `conflicts` objects.
     pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
         let Answer { reply, inputs, for_replay, doubt, unfit, .. } = answer;
         if self.has_read_an_edit(&inputs) {
@@ -232,16 +245,16 @@ impl<'a> Cache<'a> {
         let is_part = self.question.part.is_some();
         let is_same = doubt.is_some() || is_part || all_inputs.len() == inputs.len();
         let of_verdict =
-            if is_same { None } else { Some(self.add(Scope::Shared, &inputs, took).await?) };
-        let (state, list) = self.add(scope_of(needs_folder), &all_inputs, took).await?;
+            if is_same { None } else { Some(self.add(Scope::Shared, &inputs, took, false).await?) };
+        let has_failed = !reply.status.is_ok();
+        let (state, list) = self.add(scope_of(needs_folder), &all_inputs, took, has_failed).await?;
 
-        // What a build with files of unknown origin does says nothing about a clean one.
-        let is_comparable =
-            |it: &State| *it != state && (doubt.is_none() || it.scope == Scope::Folder);
-        let mut states: Vec<_> = self.states.iter().copied().filter(is_comparable).collect();
-        states.extend(of_verdict.map(|(state, _)| state).filter(|it| !self.states.contains(it)));
-        states.push(state);
-        match (self.admit(&states, state, &reply).await, unfit) {
+        let own: Vec<_> = of_verdict.map(|(state, _)| state).into_iter().chain([state]).collect();
+        let admitted = self.admit(&own, doubt.is_some(), &reply).await;
+        if is_part {
+            self.part = Some(self.as_part(state, &reply, None)?);
+        }
+        match (admitted, unfit) {
             (Ok(()) | Err(Unrecordable::FirstFailure), Some(reason)) => return Err(reason),
             (admitted, _) => admitted?,
         }
@@ -249,9 +262,6 @@ impl<'a> Cache<'a> {
         entry.put(self.traced(reply.clone(), &all_inputs)).await?;
         self.answer = Some((entry.id, Origin::Computed));
         let list = (state.scope, list);
-        if is_part {
-            self.part = Some(self.as_part(state, None)?);
-        }
         if self.question.is_compiler() {
             return Ok(list);
         }
@@ -276,16 +286,6 @@ impl<'a> Cache<'a> {
             self.used = Some(Used { id: entry.id, reply, list, inputs: all_inputs });
         }
         Ok(list)
-    }
-
-    fn as_part(
-        &self,
-        state: State,
-        replayed_from: Option<Producer>,
-    ) -> Result<UsedPart, EvalError> {
-        let verdict =
-            if self.question.is_compiler() { None } else { Some(self.verdicts(state)?[0].id) };
-        Ok(UsedPart { answer: self.entry(ANSWER_KIND, state)?.id, verdict, replayed_from })
     }
 
     /// Fetches the record of the newest answer, if that is on another node.
@@ -324,8 +324,8 @@ impl<'a> Cache<'a> {
         Ok(retracted)
     }
 
-    /// The ids of the parts of the lookup's answers, on any kind of terminal.
-    pub(crate) async fn part_ids(&self) -> Result<BTreeSet<ContentId>, EvalError> {
+    /// The parts of the lookup's answers, on any kind of terminal.
+    pub(crate) async fn parts(&self) -> Result<Vec<UsedPart>, EvalError> {
         let mut parts = Vec::new();
         for state in &self.states {
             let answer = self.entry(ANSWER_KIND, *state)?.get().await?;
@@ -335,7 +335,7 @@ impl<'a> Cache<'a> {
                 verdict.iter().filter_map(entry::decode::<Verdict>).flat_map(|it| it.parts),
             );
         }
-        Ok(parts.iter().flat_map(UsedPart::ids).collect())
+        Ok(parts)
     }
 
     /// The verdict of the last run with the same variables, and that of the last run with any.
@@ -358,6 +358,7 @@ impl<'a> Cache<'a> {
         scope: Scope,
         inputs: &Inputs,
         took: Duration,
+        has_failed: bool,
     ) -> Result<(State, Digest), EvalError> {
         let list: Vec<_> = inputs.keys().collect();
         let is_own_file = |input: &&&Input| {
@@ -367,7 +368,7 @@ impl<'a> Cache<'a> {
         let files: Vec<_> = list.iter().filter(is_own_file).map(|it| it.name.to_vec()).collect();
         let step = files.len().div_ceil(WITNESS_COUNT).max(1);
         let witnesses = files.into_iter().rev().step_by(step).collect();
-        let list = self.lists(scope).add(&list, witnesses, took).await?;
+        let list = self.lists(scope).add(&list, witnesses, took, has_failed).await?;
         let digest = state_of(self.key(scope), inputs.iter().map(|(input, it)| (input, *it)));
         Ok((State { scope, digest }, list))
     }

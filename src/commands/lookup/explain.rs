@@ -18,6 +18,7 @@ use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, Digest};
 use crate::memo::entry::decode;
 use crate::memo::state::BaseDirs;
+use crate::message::Topic;
 use crate::node::Selection;
 use crate::record::{Record, Root, RootKind};
 
@@ -132,7 +133,10 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
             if is_exact {
                 return Ok(Some(Ran { verdict, id: entry.id, other_variables: None }));
             }
-            if nearest.is_none() && verdict.variables != variables.digest() {
+            if nearest.is_none()
+                && verdict.variables != variables.digest()
+                && host.refuted(vec![Topic::of(verdict.output)]).await?.is_empty()
+            {
                 // The values are known only for runs on this machine.
                 let clues = history.clues();
                 let local = clues.variables(verdict.variables);

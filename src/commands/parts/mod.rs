@@ -178,6 +178,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));
         let must_run = terms.is_fresh
             || is_repeated
+            || self.is_within_refuted()
             || self.store.cache.is_fresh
             || self.whole.always_runs()
             || with_probability(self.store.cache.verified_percent);
@@ -195,7 +196,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             match self.replay(&question, kind, &used, &manifest) {
                 Ok(order) => {
                     debug!(part = %host.redact(&question.line()), id = %used.id, "replayed");
-                    self.store.used.extend(cache.part.iter().chain(&manifest.parts));
+                    self.store.used.extend(cache.part.iter().chain(&manifest.parts).cloned());
                     self.tally.cached += 1;
                     let saved = manifest.cost.as_found.saturating_sub(started.elapsed());
                     *self.tally.saved.get_or_insert_default() += saved;
@@ -209,9 +210,14 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.store.call(cache.find_all_states())?;
         self.store.downloads.merge(std::mem::take(&mut cache.downloads));
         self.store.flaky += usize::from(cache.is_flaky());
-        let before = cache.suspend();
-        self.start(&question, before);
+        self.start(&question, cache.suspend());
         Some(Order::Run)
+    }
+
+    /// Whether the current process belongs to a part that was refuted. A replay might hide why.
+    fn is_within_refuted(&self) -> bool {
+        let outer = self.processes[self.current].parts.iter();
+        outer.filter_map(|(part, _)| self.running.get(part)).any(|it| it.before.was_refuted)
     }
 
     /// Begins to follow the run of the current process's part.
@@ -301,26 +307,28 @@ impl<'a, 'w> Parts<'a, 'w> {
         let inner = self.parts_within(&running);
         let has_flaky_part = !question.is_implicit() && self.store.flaky > running.flaky_before;
         let unfit = Unrecordable::of_comparable(has_crashed, has_flaky_part);
-        let finished = match running.finish(end, share, self.writes, inner) {
-            Ok(_) if is_unwanted => Err(Unrecordable::NoPart(NoPart::Failed)),
-            finished => finished.map(|answer| Answer { unfit, ..answer }),
-        };
-        match finished {
+        let (reason, inputs) = match running.finish(end, share, self.writes, inner) {
+            Ok(answer) if is_unwanted => {
+                (Unrecordable::NoPart(NoPart::Failed), Some(answer.inputs))
+            }
             Ok(answer) => {
                 let kind = question.part_kind().unwrap_or_default();
                 let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());
                 self.each_watcher(|watcher| watcher.adopt_conditions(kind, inputs()));
-                self.store.record(question, running.before, answer);
+                return self.store.record(question, running.before, Answer { unfit, ..answer });
             }
-            Err(reason) => {
-                if let Some(code) = code
-                    && code != 0
-                    && reason.leaves_status_valid()
-                {
-                    self.store.note_failure(&question, running.before, code);
-                }
-                self.store.decline(question.line(), reason);
-            }
+            Err(reason) => (reason, None),
+        };
+        // A signal counts too, since a script may have ended a test that hung.
+        if code != Some(0) {
+            self.store.note_failure(
+                &question,
+                running.before,
+                code.unwrap_or(1),
+                &reason,
+                inputs.as_ref(),
+            );
         }
+        self.store.decline(question.line(), reason);
     }
 }

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::client::Host;
+use crate::commands::key::input::Inputs;
 use crate::commands::key::question::Question;
 use crate::commands::lookup::cache::{Before, Cache};
 use crate::commands::lookup::download::Downloads;
@@ -36,9 +37,10 @@ pub(crate) struct PartCache {
     pub(crate) verified_percent: f64,
 }
 
-type Commit = JoinHandle<Result<Committed, Unrecordable>>;
+type Commit = JoinHandle<Committed>;
 
 struct Committed {
+    not_kept: Option<Unrecordable>,
     part: Option<UsedPart>,
     differing_files: BTreeSet<PathBuf>,
 }
@@ -50,7 +52,7 @@ pub(super) struct Store {
     /// How the node has failed. From then on there are no parts.
     pub(super) lost: Option<Unrecordable>,
     pending: VecDeque<(Arc<Question>, Commit)>,
-    /// The answers that were replayed or recorded.
+    /// The parts that were replayed or committed.
     pub(super) used: Vec<UsedPart>,
     /// How often a part was found to be flaky.
     pub(super) flaky: usize,
@@ -118,21 +120,28 @@ impl Store {
             cache.resume(before);
             cache.is_verifying = is_verifying;
             cache.downloads = downloads;
-            let silent = |_| Unrecordable::silent_node();
-            timeout(NODE_TIMEOUT, Box::pin(cache.commit(answer))).await.map_err(silent)??;
-            Ok(Committed { part: cache.part, differing_files: cache.differing_files })
+            let kept = timeout(NODE_TIMEOUT, Box::pin(cache.commit(answer))).await;
+            let not_kept = kept.map_or_else(|_| Some(Unrecordable::silent_node()), Result::err);
+            Committed { not_kept, part: cache.part, differing_files: cache.differing_files }
         };
         self.pending
             .push_back((question, self.runtime.spawn_blocking(move || runtime.block_on(commit()))));
     }
 
     /// Refutes the answers of a part that has failed, and has no answer of its own.
-    pub(super) fn note_failure(&mut self, question: &Question, before: Before, status: i32) {
+    pub(super) fn note_failure(
+        &mut self,
+        question: &Question,
+        before: Before,
+        status: i32,
+        reason: &Unrecordable,
+        inputs: Option<&Inputs>,
+    ) {
         let host = self.cache.host.clone();
         let mut cache = Cache::new(&host, question);
         cache.resume(before);
         cache.downloads = self.downloads.clone();
-        let is_flaky = self.call(Box::pin(cache.note_unrecorded(status)));
+        let is_flaky = self.call(Box::pin(cache.note_unrecorded(status, reason, inputs)));
         self.flaky += usize::from(is_flaky == Some(true));
     }
 
@@ -141,11 +150,10 @@ impl Store {
         let excess = self.pending.len().saturating_sub(count);
         for (question, commit) in self.pending.drain(..excess).collect::<Vec<_>>() {
             match self.runtime.block_on(commit) {
-                Ok(Ok(Committed { part, differing_files })) => {
+                Ok(Committed { not_kept, part, differing_files }) => {
                     self.used.extend(part);
                     self.differing_files.extend(differing_files);
-                }
-                Ok(Err(reason)) => {
+                    let Some(reason) = not_kept else { continue };
                     if matches!(reason, Unrecordable::Node(_)) {
                         self.lose(reason.clone());
                     }

@@ -106,6 +106,17 @@ impl Unrecordable {
         matches!(self, Self::Signal | Self::TimedOut | Self::Untracked(Signal | OutputFailed))
     }
 
+    /// Whether the status of such a run is its caller's doing.
+    pub(crate) fn is_due_to_caller(&self) -> bool {
+        use Untracked::{Descriptor, OutputFailed, StandardInput};
+        matches!(
+            self,
+            Self::Signal
+                | Self::TimedOut
+                | Self::Untracked(Descriptor | OutputFailed | StandardInput)
+        )
+    }
+
     /// Whether the status of such a run can be held against an answer for the inputs that it began
     /// with.
     pub(crate) fn leaves_status_valid(&self) -> bool {

@@ -48,6 +48,10 @@ impl Subject {
         Self { topic, state: padded(hash.as_bytes()) }
     }
 
+    pub(crate) fn topic(self) -> Topic {
+        self.topic
+    }
+
     pub(crate) fn of_answer(id: ContentId) -> Self {
         Self { topic: Topic::of(id), state: [0; 16] }
     }
@@ -68,6 +72,9 @@ pub(crate) enum Finding {
     Reported = 3,
     /// New runs may be cached again, despite the refutations up to this time.
     Cleared = 4,
+    /// The failures in this state must not be used. Unlike the others, this says nothing about
+    /// other states of the same files: an early failure has few inputs, which many versions share.
+    Spurious = 5,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,7 +124,7 @@ impl Refutation {
         let (label, rest) = rest.split_first_chunk()?;
         let (other, program) = rest.split_first_chunk()?;
         let (topic, state) = retraction.id.as_bytes().split_first_chunk()?;
-        let findings = [Outdated, Flaky, Reported, Cleared];
+        let findings = [Outdated, Flaky, Reported, Cleared, Spurious];
         Some(Self {
             by: retraction.by,
             subject: Subject { topic: Topic(*topic), state: padded(state) },

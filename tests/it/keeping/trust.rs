@@ -154,6 +154,43 @@ fn an_own_answer_is_no_better_than_the_parts_that_it_has_replayed() {
 }
 
 #[test]
+fn a_failure_on_main_outweighs_a_members_pass_whatever_passes_later() {
+    let (desk, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&desk, &CI);
+    assert!(desk.behaves("true").test(&[]).is_cached());
+    assert_eq!(runner.behaves("exit 1").test(&[]).code, 1);
+    for machine in [&runner, &desk] {
+        fs::write(machine.path("project/test.sh"), "echo next").expect("written");
+    }
+    assert!(runner.test(&[]).is_cached());
+    desk.wait_for_hit(&TEST, "next\n");
+    assert!(!desk.behaves("true").is_green(&[]));
+}
+
+#[test]
+fn an_early_failure_makes_only_one_version_flaky() {
+    let machine = Machine::new("");
+    assert_eq!(machine.behaves("exit 1").test(&[]).code, 1);
+    machine.behaves("cat source");
+    for (version, is_cached) in [("1", false), ("1", false), ("2", true), ("1", false)] {
+        fs::write(machine.path("project/source"), version).expect("written");
+        assert_eq!(machine.test(&[]).is_cached(), is_cached, "{version}");
+    }
+}
+
+#[test]
+fn a_failure_of_any_kind_ends_the_passes_of_a_part() {
+    for failure in ["mkdir out; exit 1", "timeout 0.1 sleep 60", "kill -KILL $$"] {
+        let machine = Machine::new("");
+        let [one, other] = ["one", "other"].map(|name| ["sh", "suite.sh", name]);
+        assert!(machine.behaves("test ! -e out").attempt(&["run", "-v"], &one).is_cached());
+        assert_ne!(machine.behaves(failure).attempt(&["run", "--fresh"], &other).code, 0);
+        drop(fs::remove_dir(machine.path("project/out")));
+        assert_eq!(machine.attempt(&["ran"], &one).code, 1, "{failure}");
+    }
+}
+
+#[test]
 fn a_pass_after_a_crash_is_luck() {
     let machine = Machine::new("");
     let mut run = machine.behaves("kill -ABRT $$").home.command(&["run", "sh", "test.sh"]);
@@ -171,8 +208,8 @@ fn a_run_that_has_read_an_edit_refutes_nothing() {
     write("project/source", "true");
     write("project/go", "yes");
     assert!(machine.test(&[]).is_cached());
-    // The second run has no answer.
-    for edit in ["exit 1", "mkfifo pipe; exit 1"] {
+    // The second run has no answer, so it is not known what it has read.
+    for (edit, stays) in [("exit 1", true), ("mkfifo pipe; exit 1", false)] {
         write("project/go", "");
         let mut run = machine.home.command(&["run", "--fresh", "sh", "test.sh"]);
         let mut run = run.current_dir(machine.path("project")).spawn().expect("it runs");
@@ -181,7 +218,8 @@ fn a_run_that_has_read_an_edit_refutes_nothing() {
         write("project/go", "yes");
         assert_eq!(run.wait_with_output().expect("it ends").status.code(), Some(1));
         write("project/source", "true");
-        assert!(machine.test(&[]).is_hit(), "{edit}");
+        let ended = machine.test(&[]);
+        assert!(if stays { ended.is_hit() } else { ended.is_cached() }, "{edit}: {ended:?}");
     }
 }
 

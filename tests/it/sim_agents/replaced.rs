@@ -110,7 +110,7 @@ fn an_inner_tool_without_an_accept_has_that_of_its_caller() {
                 let inner = inner.clone();
                 async move { Ok::<_, ToolError>(call.ask(&inner, &()).await?.value) }
             });
-            outer.accept("label:ci".parse().unwrap()).call(&()).await.unwrap().value
+            outer.key(&()).accept("label:ci".parse().unwrap()).call(&()).await.unwrap().value
         });
         assert_eq!(asked.join().await, 0);
     });

@@ -14,6 +14,7 @@ pub(crate) struct Before {
     states: Vec<State>,
     fingerprints: Fingerprints,
     looked_up_at: SystemTime,
+    pub(crate) was_refuted: bool,
 }
 
 impl Before {
@@ -25,8 +26,9 @@ impl Before {
 
 impl Cache<'_> {
     pub(crate) fn suspend(self) -> Before {
+        let was_refuted = self.was_refuted();
         let Self { states, fingerprints, looked_up_at, .. } = self;
-        Before { states, fingerprints, looked_up_at }
+        Before { states, fingerprints, looked_up_at, was_refuted }
     }
 
     pub(crate) fn resume(&mut self, before: Before) {

@@ -4,9 +4,10 @@
 //! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
 //! and the fleet is told.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::{ANSWER_KIND, Cache, Scope, State};
+use crate::commands::key::input::Inputs;
 use crate::commands::lookup::flaky::is_same_failure;
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::reasons::unrecordable::Unrecordable;
@@ -20,10 +21,12 @@ use crate::memo::refuted::{self, UsedPart};
 use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::{Findings, OPEN_FOR};
+use crate::node::trust::Producer;
 use crate::record::{Evaluated, Trace};
 use crate::reply::{Reply, Status};
 
-/// The kind of the marker for a command's first failure in a state.
+/// The kind of the marker for a command's first failure in a state. Like a refutation, it stands
+/// in the way for a limited time.
 const FAILED_ONCE: &str = "command-failed";
 
 /// What earlier runs say about a new one.
@@ -58,12 +61,29 @@ impl Cache<'_> {
         self.refuted.open().next().is_some()
     }
 
-    /// Whether these inputs have ever been refuted.
+    /// Whether these inputs have ever been flaky.
     pub(crate) fn was_refuted(&self) -> bool {
-        !self.refuted.is_empty()
+        self.refuted.was_flaky()
     }
 
-    /// Whether an answer or verdict of the latest state holds. `parts` are those of its run.
+    /// How the command around this part names its reply.
+    pub(super) fn as_part(
+        &self,
+        state: State,
+        reply: &Reply,
+        replayed_from: Option<Producer>,
+    ) -> Result<UsedPart, EvalError> {
+        let subject = Subject::in_state(self.topic()?, state.digest);
+        let answer = reply.status.is_ok().then_some(self.entry(ANSWER_KIND, state)?.id);
+        Ok(UsedPart {
+            answer,
+            subject,
+            earlier: self.refuted.times_of(subject).collect(),
+            replayed_from,
+        })
+    }
+
+    /// Whether an answer or verdict that the lookup has found holds. `parts` are those of its run.
     pub(crate) async fn holds(
         &mut self,
         has_passed: bool,
@@ -77,64 +97,88 @@ impl Cache<'_> {
             self.declined.get_or_insert(Unreplayable::ForeignPart);
             return Ok(false);
         }
-        // A run that failed while this answer was out of its reach could not refute it. A failure
-        // has a list of its own, which is then newer.
-        if has_passed && let Some((_, newer)) = self.states.split_last() {
-            for state in newer {
-                if self.first_failure(*state).await?.is_some() {
-                    self.declined.get_or_insert(Unreplayable::Failed);
-                    return Ok(false);
-                }
-            }
+        if has_passed && self.has_failed().await? {
+            self.declined.get_or_insert(Unreplayable::Failed);
+            return Ok(false);
         }
         Ok(true)
     }
 
-    /// Succeeds if a run's reply may be recorded. `states` hold for the run, `own` among them.
-    pub(super) async fn admit(
-        &mut self,
-        states: &[State],
-        own: State,
-        reply: &Reply,
-    ) -> Result<(), Unrecordable> {
-        self.reload(states).await?;
-        let earlier = self.compare(states, reply).await?;
-        if self.refute_if_due(states, &earlier, reply).await? {
-            return Err(Unrecordable::Flaky);
+    /// Whether a run has failed on the inputs as they are. It has not refuted a pass that was out
+    /// of its reach, or that it did not accept.
+    async fn has_failed(&mut self) -> Result<bool, EvalError> {
+        for (list, failed_at) in self.failed.clone() {
+            if Duration::from_micros(self.host.now().saturating_sub(failed_at)) < OPEN_FOR
+                && let Some((state, _)) = self.state_of_list(list).await?
+                && self.entry(FAILED_ONCE, state)?.get_unless_older(OPEN_FOR, true).await?.is_some()
+            {
+                return Ok(true);
+            }
         }
-        if reply.status.is_ok() || earlier.is_repeated {
-            return Ok(());
-        }
-        self.outdate_passes(states, reply).await?;
-        self.entry(FAILED_ONCE, own)?.put(self.marker(reply)).await?;
-        Err(Unrecordable::FirstFailure)
+        Ok(false)
     }
 
-    /// For a run that has no answer, as after a use of the network: refutes those with another
-    /// status. Returns whether the command is flaky.
-    pub(crate) async fn note_unrecorded(&mut self, status: i32) -> Result<bool, EvalError> {
+    /// Succeeds if a run's reply may be recorded. `own` has the states of its verdict and answer.
+    pub(super) async fn admit(
+        &mut self,
+        own: &[State],
+        is_in_doubt: bool,
+        reply: &Reply,
+    ) -> Result<(), Unrecordable> {
+        // What a build with files of unknown origin does says nothing about a clean one.
+        let is_comparable =
+            |it: &&State| !own.contains(it) && (!is_in_doubt || it.scope == Scope::Folder);
+        let states: Vec<_> = self.states.iter().filter(is_comparable).chain(own).copied().collect();
+        self.reload(&states).await?;
+        let earlier = self.compare(&states, reply).await?;
+        if self.refute_if_due(&states, own, &earlier, reply).await? {
+            return Err(Unrecordable::Flaky);
+        }
+        if reply.status.is_ok() {
+            return Ok(());
+        }
+        self.outdate_passes(&states, reply).await?;
+        if let Some(state) = own.last() {
+            self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
+        }
+        if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
+    }
+
+    /// Holds the status of a run that has no answer, as after a use of the network, against the
+    /// earlier ones. `inputs` are those that it has read, if they are known. Returns whether the
+    /// command is flaky.
+    pub(crate) async fn note_unrecorded(
+        &mut self,
+        status: i32,
+        reason: &Unrecordable,
+        inputs: Option<&Inputs>,
+    ) -> Result<bool, EvalError> {
         let states = self.states.clone();
-        if states.is_empty() || (status == 0 && !self.is_verifying) || self.may_have_read_an_edit()
-        {
+        let has_read_an_edit = inputs.is_some_and(|inputs| self.has_read_an_edit(inputs));
+        if states.is_empty() || has_read_an_edit || (status == 0 && !self.is_verifying) {
             return Ok(false);
         }
         let reply = Reply { status: Status::Exit(status), ..Reply::ok("") };
         self.reload(&states).await?;
-        let earlier = self.compare(&states, &reply).await?;
-        let is_flaky = self.refute_if_due(&states, &earlier, &reply).await?;
-        if !is_flaky && status != 0 {
+        if reason.leaves_status_valid() && (inputs.is_some() || !self.may_have_read_an_edit()) {
+            let earlier = self.compare(&states, &reply).await?;
+            if self.refute_if_due(&states, &[], &earlier, &reply).await? {
+                return Ok(true);
+            }
+        }
+        if status != 0 && !self.is_flaky() {
             self.outdate_passes(&states, &reply).await?;
         }
-        Ok(is_flaky)
+        Ok(false)
     }
 
     /// Lets the states of the lookup and these parts be cached again, as far as this node may.
-    pub(crate) async fn clear(&mut self, parts: &BTreeSet<ContentId>) -> Result<(), EvalError> {
+    pub(crate) async fn clear(&mut self, parts: &[UsedPart]) -> Result<(), EvalError> {
         for state in &self.states {
             self.entry(FAILED_ONCE, *state)?.retract().await?;
         }
         let mut subjects = self.subjects(&self.states)?;
-        subjects.extend(parts.iter().copied().map(Subject::of_answer));
+        subjects.extend(parts.iter().map(|part| part.subject));
         self.host.call_if_known(calls::clear_refutations(subjects)).await?;
         self.reload(&[]).await
     }
@@ -159,7 +203,10 @@ impl Cache<'_> {
             } else if self.is_verifying || !reply.status.is_ok() {
                 match entry.get().await? {
                     Some(answer) if answer.status != reply.status => {
-                        earlier.contradicted.push((state, entry.id));
+                        // Otherwise it is out of use, and its producer is not to blame.
+                        if self.host.accepts_all(&Manifest::parts_of(&answer)).await? {
+                            earlier.contradicted.push((state, entry.id));
+                        }
                     }
                     Some(answer) => {
                         self.differing_files.extend(Manifest::differing_files(&answer, reply));
@@ -167,9 +214,10 @@ impl Cache<'_> {
                     None => {}
                 }
             }
-            match self.first_failure(state).await? {
+            let marker = self.entry(FAILED_ONCE, state)?;
+            match marker.get_unless_older(OPEN_FOR, false).await? {
                 Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
-                Some(_) => earlier.contradicted.push((state, self.entry(FAILED_ONCE, state)?.id)),
+                Some(_) => earlier.contradicted.push((state, marker.id)),
                 None => {}
             }
         }
@@ -180,10 +228,11 @@ impl Cache<'_> {
     async fn refute_if_due(
         &mut self,
         states: &[State],
+        own: &[State],
         earlier: &Earlier,
         reply: &Reply,
     ) -> Result<bool, EvalError> {
-        let Some(&(reported, other)) = earlier.contradicted.first() else {
+        let Some(&(first, other)) = earlier.contradicted.first() else {
             return Ok(self.is_flaky());
         };
         // A repetition would put off the way back. Another node's refutation is not enough, since
@@ -193,10 +242,14 @@ impl Cache<'_> {
             return Ok(true);
         }
         let (topic, is_shared) = (self.topic()?, self.host.scope_of_questions().is_none());
-        let reported = Subject::in_state(topic, reported.digest);
-        let mut subjects = self.contradicted_verdicts(states, reply, Finding::Flaky).await?;
+        // The inputs of the pass are flaky, and not all versions that share those of a failure.
+        let passed = if reply.status.is_ok() { own } else { &[] };
+        let finding = if passed.is_empty() { Finding::Flaky } else { Finding::Spurious };
+        let reported = Subject::in_state(topic, passed.first().unwrap_or(&first).digest);
+        let mut subjects = self.contradicted_verdicts(states, reply, finding).await?;
+        subjects.extend(self.subjects(passed)?.into_iter().map(|it| (it, Finding::Flaky)));
         for (state, id) in &earlier.contradicted {
-            subjects.push((Subject::in_state(topic, state.digest), Finding::Flaky));
+            subjects.push((Subject::in_state(topic, state.digest), finding));
             subjects.push((Subject::of_answer(*id), Finding::Outdated));
         }
         let mut findings = Findings { subjects, other: me, program: String::new() };
@@ -213,7 +266,7 @@ impl Cache<'_> {
         let report = if is_shared && is_signed {
             refuted::report(reported)?
         } else {
-            self.entry(FLAKY, earlier.contradicted[0].0)?.request
+            self.entry(FLAKY, first)?.request
         };
         let (kind, line) = (report.kind(), self.host.redact(&self.question.line()));
         let id = self.host.record_evaluated(report, self.marker(reply)).await?;
@@ -221,8 +274,8 @@ impl Cache<'_> {
         Ok(true)
     }
 
-    /// After a failure, passes on other kinds of terminals no longer count. The command need not
-    /// be flaky for that, since it may act on its terminal.
+    /// Ends the passes after a failure that need not be the command's fault: it may act on its kind
+    /// of terminal, or something may have disturbed it. That costs one more run.
     async fn outdate_passes(&mut self, states: &[State], reply: &Reply) -> Result<(), EvalError> {
         let subjects = self.contradicted_verdicts(states, reply, Finding::Outdated).await?;
         if !subjects.is_empty() {
@@ -232,7 +285,7 @@ impl Cache<'_> {
         Ok(())
     }
 
-    /// The states whose verdicts have another status, and the answers of these.
+    /// The states whose verdicts say the opposite, and the answers of these.
     async fn contradicted_verdicts(
         &self,
         states: &[State],
@@ -246,9 +299,8 @@ impl Cache<'_> {
         for state in states {
             let [exact, _] = self.verdicts(*state)?;
             let verdict = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>);
-            if let Some(verdict) = verdict.filter(|it| Status::Exit(it.status) != reply.status) {
+            if let Some(verdict) = verdict.filter(|it| (it.status == 0) != reply.status.is_ok()) {
                 subjects.push((Subject::in_state(self.topic()?, state.digest), finding));
-                subjects.push((Subject::of_answer(exact.id), Finding::Outdated));
                 subjects.push((Subject::of_answer(verdict.output), Finding::Outdated));
             }
         }
@@ -263,12 +315,6 @@ impl Cache<'_> {
         }
         self.reload(states).await?;
         Ok(true)
-    }
-
-    /// Like a refutation, a failure stands in the way for a limited time. One that is dated in the
-    /// future does too, since it only keeps answers from being used.
-    async fn first_failure(&self, state: State) -> Result<Option<Reply>, EvalError> {
-        self.entry(FAILED_ONCE, state)?.get_unless_older(OPEN_FOR).await
     }
 
     /// A run's status and output, without its files.
