@@ -20,6 +20,7 @@ pub(super) mod declared;
 mod finish;
 mod hidden;
 pub(super) mod interference;
+mod locking;
 pub(super) mod output;
 mod probes;
 mod processes;
@@ -43,6 +44,7 @@ use self::compilers::{Compilers, Hidden};
 use self::cost::{Cost, Stopwatch};
 pub(super) use self::finish::{Changed, Observed};
 use self::interference::Writes;
+use self::locking::Locking;
 use self::output::Output;
 use self::processes::{Processes, UnitId, Use};
 use self::versions::Version;
@@ -96,6 +98,7 @@ pub(super) struct Watcher<'a> {
     /// What only a replay depends on, such as the width of the terminal.
     replay_inputs: Inputs,
     built_caches: BuiltCaches,
+    locking: Locking,
     /// The files whose times a generator such as `cmake` has compared.
     compared: BTreeSet<PathBuf>,
     /// The paths whose times a tool such as `make` has asked for.
@@ -225,6 +228,7 @@ impl EventSink for Watcher<'_> {
         let Some(program) = process.program else { return };
         self.handled_accesses.clear();
         for profile in &self.processes.traits().profiles {
+            self.locking.on_program(profile, &program);
             if self.rules.apply(profile) {
                 self.kinds.clear();
             }
@@ -394,6 +398,7 @@ impl<'a> Watcher<'a> {
             other_inputs: Inputs::new(),
             replay_inputs: Inputs::new(),
             built_caches: BuiltCaches::default(),
+            locking: Locking::default(),
             compared: BTreeSet::new(),
             timed: FastSet::default(),
             files_by_git: OnceCell::new(),

@@ -87,6 +87,8 @@ pub(crate) struct Profile {
     pub(crate) caches: Vec<Cache>,
     /// Names of files that it generates if they are missing, and that a replay never replaces.
     pub(crate) lock_files: Vec<String>,
+    /// Arguments with which it does not generate them.
+    pub(crate) lock_files_unless: Vec<String>,
     /// Whether its outputs are the same whatever older outputs it finds.
     pub(crate) overwrites_outputs: bool,
     /// Names of outputs to which that does not apply, because it keeps what it finds in them.

@@ -270,6 +270,10 @@ impl Watcher<'_> {
         if kind == PathKind::Ignored || self.was_absent.contains_key(path) {
             return;
         }
+        if self.rules.is_lock_file(path) {
+            let listed = self.listed.keys().cloned().collect();
+            self.locking.listed_before.insert(path.to_owned(), listed);
+        }
         if self.is_new(path) {
             self.changed_below.insert(path.to_owned());
             return;

@@ -64,12 +64,13 @@ impl Watcher<'_> {
                     profile.always_runs_in(&profile.options_in_file(&text));
             }
         }
-        if let Some(tool) = self.processes.tool().filter(|tool| tool.is_setting(path))
-            && self.processes.always_runs.is_none()
-        {
+        if let Some(tool) = self.processes.tool().filter(|tool| tool.is_setting(path)) {
             let settings = fs::read_to_string(path).unwrap_or_default();
+            self.locking.on_arguments(tool.profile, &settings);
             let alias = aliases::hiding_rules(tool.profile, &settings, &tool.args);
-            self.processes.always_runs = alias.map(|alias| format!("the alias {alias}"));
+            if let Some(alias) = alias {
+                self.processes.always_runs.get_or_insert_with(|| format!("the alias {alias}"));
+            }
         }
         // The file is chosen by this variable.
         if !self.is_in_check() && path.ancestors().nth(2).is_some_and(|it| it.ends_with("terminfo"))
@@ -108,6 +109,7 @@ impl Watcher<'_> {
                 if is_time_of_target || self.derived.contains_key(path) {
                     self.track_derived(path, false, exposure);
                 }
+                self.note_lock_file(path);
                 self.add_candidate(path, exposure, targets == Some(Targets::Caches));
             }
         }

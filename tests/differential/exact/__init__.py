@@ -7,6 +7,7 @@ test sees what its parts do.
 from .adopted import Adopted
 from .directories import Directories
 from .flags import Flags
+from .forgiven import Forgiven
 from .hosts import Hosts
 from .neighbors import Neighbors
 from .outside import Outside
@@ -22,6 +23,7 @@ from .ways import Ways
 from .writers import Writers
 
 __all__ = [
-    "Adopted", "Directories", "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes",
-    "Runners", "Sources", "Target", "Times", "Variables", "WarmBuilds", "Ways", "Writers",
+    "Adopted", "Directories", "Flags", "Forgiven", "Hosts", "Neighbors", "Outside", "Paths",
+    "Processes", "Runners", "Sources", "Target", "Times", "Variables", "WarmBuilds", "Ways",
+    "Writers",
 ]

@@ -13,6 +13,11 @@ impl Watcher<'_> {
     pub(super) fn loosen_lock_files(&self, inputs: &mut Inputs, changes: &mut Vec<Changed>) {
         let dirs = &self.question.dirs;
         for (path, accessed) in self.accessed.iter().filter(|(it, _)| self.rules.is_lock_file(it)) {
+            if self.locking.required.contains(path) {
+                let existence = input::existence(accessed.fingerprint);
+                inputs.insert(Input::at(Kind::Existence, path, dirs), existence);
+                continue;
+            }
             if self.is_own_change(path) {
                 if !input::is_absent(accessed.fingerprint) || !path.is_file() {
                     continue;

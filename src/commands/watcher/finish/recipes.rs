@@ -43,7 +43,7 @@ impl Watcher<'_> {
                 let runs_own_code = writers.iter().any(|unit| self.runs_own_code(*unit));
                 let sources = writers.iter().flat_map(|unit| {
                     if is_lock_file {
-                        self.sources_of_lock(&path, *unit)
+                        self.sources_of_lock(&path, *unit, listings)
                     } else {
                         self.sources_of(*unit, listings)
                     }
@@ -117,18 +117,27 @@ impl Watcher<'_> {
         timed.filter_map(|used| self.source(used, Some(&job), listings)).collect()
     }
 
-    /// What a tool made a lock file from: all that it read. Nothing if that includes an older lock
-    /// file or the network.
-    fn sources_of_lock(&self, path: &Path, unit: UnitId) -> Vec<(Input, Digest)> {
+    /// What a tool made a lock file from: all that it read and listed. Nothing if that includes an
+    /// older lock file or the network.
+    fn sources_of_lock(
+        &self,
+        path: &Path,
+        unit: UnitId,
+        listings: &Listings,
+    ) -> Vec<(Input, Digest)> {
         let unit = &self.processes.units[unit];
-        let read = unit.uses.iter().filter(|_| self.is_new(path) && !unit.is_tainted);
+        if !self.is_new(path) || unit.is_tainted {
+            return Vec::new();
+        }
         let source = |used: &Use| match used {
             Use::Path(read) if !self.is_own_change(read) => {
                 self.input_for(read, self.accessed.get(&**read)?)
             }
             _ => None,
         };
-        read.filter_map(source).collect()
+        let listed = self.locking.listed_before.get(path).into_iter().flatten();
+        let listed = listed.filter_map(|dir| listings.get(dir).cloned());
+        unit.uses.iter().filter_map(source).chain(listed).collect()
     }
 
     /// What the files of a unit were made from.

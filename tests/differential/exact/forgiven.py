@@ -1,0 +1,40 @@
+"""A difference between checkouts that a profile forgives decides the result after all."""
+
+from .support import Case, crate, needs
+
+
+def vendored(version):
+    return {
+        f"vendor/{version}/Cargo.toml": f'[package]\nname = "dep"\nversion = "{version}"\n',
+        f"vendor/{version}/src/lib.rs": "",
+        f"vendor/{version}/.cargo-checksum.json": '{"files": {}}',
+    }
+
+
+class Forgiven(Case):
+    @needs("cargo")
+    def test_a_lock_file_is_required(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        self.prepare("rm Cargo.lock")
+        self.passes("cargo tree")
+        strict = ["cargo tree --locked", "sh -c 'test -e Cargo.lock && cargo tree'"]
+        for command in [*strict, "cargo tree -q"]:
+            self.passes(command)
+        self.prepare("rm Cargo.lock")
+        for command in strict:
+            self.assert_fails_as_bare(command)
+        self.assertTrue(self.passes("cargo tree -q").is_replayed)
+
+    @needs("cargo")
+    def test_a_new_lock_file_would_have_a_newer_version(self):
+        self.checkout(crate(vendored("1.0.0") | {
+            "src/lib.rs": "",
+            ".cargo/config.toml": 'source.crates-io.replace-with = "own"\n'
+                                  'source.own.directory = "vendor"\n',
+        }, '[dependencies]\ndep = "1"\n'))
+        self.prepare("rm Cargo.lock")
+        self.passes("cargo tree")
+        self.write(vendored("1.1.0"))
+        self.passes("cargo tree")
+        self.prepare("rm Cargo.lock")
+        self.assertIn("dep v1.1.0", self.passes("cargo tree").stdout)
