@@ -28,6 +28,7 @@ mod reads;
 mod resolve;
 pub(super) mod terminal;
 mod versions;
+mod warnings;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -48,6 +49,7 @@ use self::locking::Locking;
 use self::output::Output;
 use self::processes::{Processes, UnitId, Use};
 use self::versions::Version;
+use self::warnings::Warnings;
 use super::config::profile::Profile;
 use super::key::input;
 use super::key::input::{INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
@@ -136,6 +138,7 @@ pub(super) struct Watcher<'a> {
     derived: BTreeMap<PathBuf, Derived>,
     /// Bytecode that was used, and that may have been made from other text than its source has.
     doubted_bytecode: Option<PathBuf>,
+    warnings: Warnings,
     /// The directories in `.git` that a program has listed; see [`Self::is_source_search`].
     walked_git_dirs: HashSet<PathBuf>,
     /// See [`git::shared_dir`].
@@ -229,6 +232,7 @@ impl EventSink for Watcher<'_> {
         self.handled_accesses.clear();
         for profile in &self.processes.traits().profiles {
             self.locking.on_program(profile, &program);
+            self.warnings.on_program(profile, &program);
             if self.rules.apply(profile) {
                 self.kinds.clear();
             }
@@ -418,6 +422,7 @@ impl<'a> Watcher<'a> {
             needed_cache_files: HashSet::new(),
             derived: BTreeMap::new(),
             doubted_bytecode: None,
+            warnings: Warnings::default(),
             walked_git_dirs: HashSet::new(),
             shared_git_dir: git::shared_dir(&question.dirs.workspace),
             compilers: Compilers::default(),

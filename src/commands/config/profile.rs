@@ -128,6 +128,8 @@ pub(crate) struct Cache {
     pub(crate) last_run: Vec<String>,
     /// Names of files that a check writes there for its caller.
     pub(crate) reports: Vec<String>,
+    /// Patterns of command lines, variables and texts that may turn warnings into errors.
+    pub(crate) strict_with: Vec<String>,
 }
 
 /// Installed files that contain the checkout's path only to lead to other files in it.

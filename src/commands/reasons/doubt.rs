@@ -18,6 +18,8 @@ pub(crate) enum Doubt {
     OtherCheckout(String),
     /// A job that updated this file may have handled only the prerequisites that were newer.
     PartlyUpdated(String),
+    /// It used the bytecode of this source, and might have failed if it had compiled that.
+    HiddenWarning(String),
 }
 
 impl fmt::Display for Doubt {
@@ -33,6 +35,9 @@ impl fmt::Display for Doubt {
             }
             Self::PartlyUpdated(file) => {
                 write!(f, "{file} may have been updated only from the files that were newer")
+            }
+            Self::HiddenWarning(file) => {
+                write!(f, "the bytecode of {file} hides a warning, and warnings may be errors")
             }
             Self::OtherCheckout(file) => {
                 write!(f, "it read {file}, which is in another checkout of this repository")

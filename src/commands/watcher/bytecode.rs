@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Bytecode {
-    /// Python passes over it, or checks it against the content of its source.
+    /// Python passes over it.
     NotTrusted,
-    /// It was written after the last change of this source.
+    /// It was written after the last change of this source, or Python checks its hash.
     Current(PathBuf),
     /// Python trusts it, but it may have been made from other text than this source has.
     InDoubt(PathBuf),
@@ -35,6 +35,8 @@ pub(super) fn examine(path: &Path) -> Bytecode {
             }
             // It has a hash of the source, which is not checked.
             1 => return Some(Bytecode::InDoubt(source)),
+            // It has one that is checked.
+            3 => return Some(Bytecode::Current(source)),
             _ => false,
         };
         // Unlike the modification time, the ctime cannot be set back.

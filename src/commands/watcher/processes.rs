@@ -30,6 +30,7 @@ pub(super) const ROOT: UnitId = 0;
 /// What the profiles say about a running program.
 #[derive(Default)]
 pub(super) struct Traits<'a> {
+    pub(super) executable: PathBuf,
     pub(super) profiles: Vec<&'a Profile>,
     pub(super) overwrites_outputs: bool,
     pub(super) git: GitUse,
@@ -273,7 +274,8 @@ impl<'a> Processes<'a> {
         // `cargo` is often a symlink to `rustup`, and `sh` one to `dash`.
         let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
         let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
-        let mut traits = Traits { compiler: parent.compiler, ..Traits::default() };
+        let executable = program.executable.clone();
+        let mut traits = Traits { executable, compiler: parent.compiler, ..Traits::default() };
         if let Some(tool) = self.units[unit].parent.and_then(|it| self.units[it].tool.as_ref()) {
             let folder = tool.build.job_folder.as_deref().and_then(variable);
             let folder = folder.and_then(|it| Path::new(it).parent()?.canonicalize().ok());

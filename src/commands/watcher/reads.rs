@@ -199,6 +199,7 @@ impl Watcher<'_> {
                         source
                     }
                 };
+                self.note_skipped_source(&source);
                 self.on_access(&source, Access::Read);
             }
             Contents::PythonBytecode | Contents::Validated => {}

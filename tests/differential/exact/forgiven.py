@@ -1,5 +1,7 @@
 """A difference between checkouts that a profile forgives decides the result after all."""
 
+import sys
+
 from .support import Case, crate, needs
 
 
@@ -38,3 +40,26 @@ class Forgiven(Case):
         self.passes("cargo tree")
         self.prepare("rm Cargo.lock")
         self.assertIn("dep v1.1.0", self.passes("cargo tree").stdout)
+
+    def test_bytecode_hides_a_warning(self):
+        for name, literal, option, setup in [
+            ("option", r"'\d'", "-W error", ""),
+            ("filter", r"'\d'", "", "import warnings; warnings.simplefilter('error')\n"),
+            ("hashed", r"'\d'", "-W error", ""),
+            ("harmless", r"r'\d'", "-W error", ""),
+        ]:
+            with self.subTest(name):
+                self.checkout({
+                    "evalmesh.toml": 'checks = ["./job"]\n',
+                    "job": f"#!/bin/sh\n{sys.executable} -S {option} main.py\n",
+                    "main.py": f"{setup}import module\n",
+                    "module.py": f"DIGIT = {literal}\n",
+                }, name)
+                mode = "checked-hash" if name == "hashed" else "timestamp"
+                self.prepare(f"{sys.executable} -m compileall --invalidation-mode {mode} module.py")
+                self.passes("./job")
+                self.prepare("rm -r __pycache__")
+                if name == "harmless":
+                    self.assertTrue(self.passes("./job").is_replayed)
+                else:
+                    self.assert_fails_as_bare("./job")

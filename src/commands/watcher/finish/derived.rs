@@ -27,8 +27,8 @@ impl Watcher<'_> {
         inputs: &mut Inputs,
         read: &mut BTreeSet<PathBuf>,
     ) -> Option<Doubt> {
-        if let Some(file) = &self.doubted_bytecode {
-            return Some(Doubt::UnknownOrigin(self.display(file)));
+        if let Some(doubt) = self.doubt_about_caches(read) {
+            return Some(doubt);
         }
         let (dirs, recipes) = (&self.question.dirs, &self.origins.recipes);
         let own_env = Environment::new(&self.question.env, &self.question.argv, dirs);
@@ -91,6 +91,15 @@ impl Watcher<'_> {
         let timed = used.into_iter().filter(|(_, derived)| !derived.is_in_cache);
         let doubt = self.doubt_about_targets(&timed.collect::<Vec<_>>(), read);
         doubt.or_else(|| self.doubt_about_updates(read))
+    }
+
+    /// The doubts about files in caches that no recipe shows.
+    fn doubt_about_caches(&self, read: &BTreeSet<PathBuf>) -> Option<Doubt> {
+        if let Some(file) = &self.doubted_bytecode {
+            return Some(Doubt::UnknownOrigin(self.display(file)));
+        }
+        let source = self.source_with_hidden_warning(read)?;
+        Some(Doubt::HiddenWarning(self.display(source)))
     }
 
     /// With `$?`, what a job does depends on the time that its target had, which is gone now.
