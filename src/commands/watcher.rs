@@ -36,6 +36,7 @@ use std::fs;
 use std::io::{IsTerminal, stdin};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use foldhash::fast::RandomState;
 
@@ -173,6 +174,7 @@ struct AccessedPath {
     kind: Kind,
     fingerprint: Digest,
     version: Version,
+    modified: Option<SystemTime>,
     exposure: Exposure,
     /// Whether all programs that accessed it overwrite their outputs whatever they find.
     is_lenient: bool,

@@ -80,6 +80,8 @@ pub(crate) const SANDBOX: &str = "the sandbox";
 pub(crate) const WAY_OUT: &str = "the way out of the project";
 /// Followed by a portable name.
 pub(crate) const MOUNT: &str = "the mount of ";
+/// Followed by a portable name.
+const MODIFIED: &str = "the modification time of ";
 /// Followed by a path below `/proc/sys`.
 pub(crate) const KERNEL_SETTING: &str = "the kernel's setting ";
 /// Followed by `../` for each level above the workspace.
@@ -120,6 +122,12 @@ impl Input {
     /// The input for whether a path is mounted read-only, or so that programs cannot run.
     pub(crate) fn mount(path: &Path, dirs: &BaseDirs) -> Self {
         Self::new(Kind::Machine, [MOUNT.as_bytes(), &dirs.portable_name(path)].concat())
+    }
+
+    /// The input that a path was modified at `time`. Unlike a stamp, it survives `chmod`.
+    pub(crate) fn modified_at(path: &Path, time: SystemTime, dirs: &BaseDirs) -> (Self, Digest) {
+        let name = [MODIFIED.as_bytes(), &dirs.portable_name(path)].concat();
+        (Self::new(Kind::Machine, name), of_property(&encoded_time(time)))
     }
 
     /// The reverse of [`Self::location`].
@@ -198,7 +206,7 @@ impl Input {
                 variables::fingerprint(Some(&search_path::current().text()), dirs)
             }
             Kind::Variable => variables::fingerprint(std::env::var_os(&*text()).as_ref(), dirs),
-            Kind::Machine => Key::new("machine").with(machine_property(&text(), dirs)).finish(),
+            Kind::Machine => of_property(&machine_property(&text(), dirs)),
             Kind::Order => {
                 let times = self.as_order(dirs).map(|paths| paths.map(|path| modified(&path)));
                 of_order(matches!(times, Some([Some(source), Some(built)]) if source > built))
@@ -324,6 +332,20 @@ pub(crate) fn of_order(is_source_newer: bool) -> Digest {
 
 pub(crate) fn modified(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).and_then(|it| it.modified()).ok()
+}
+
+/// Like [`modified`], but does not follow a symlink.
+pub(crate) fn entry_modified(path: &Path) -> Option<SystemTime> {
+    fs::symlink_metadata(path).and_then(|it| it.modified()).ok()
+}
+
+/// Empty for a time before 1970.
+fn encoded_time(time: SystemTime) -> Vec<u8> {
+    postcard::to_stdvec(&time).unwrap_or_default()
+}
+
+fn of_property(value: &[u8]) -> Digest {
+    Key::new("machine").with(value).finish()
 }
 
 /// Fingerprints the state of a path. A huge file is identified by its stamp.
@@ -456,6 +478,9 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
                 confinement::is_mounted_read_only(&path).into(),
                 confinement::is_mounted_without_exec(&path).into(),
             ]
+        }
+        _ if let Some(name) = name.strip_prefix(MODIFIED) => {
+            entry_modified(&dirs.path(name.as_bytes())).map(encoded_time).unwrap_or_default()
         }
         _ if let Some(file) = name.strip_prefix(NAMED_PARENTS) => {
             let text = texts::read_searched_text(&dirs.path(file.as_bytes()));

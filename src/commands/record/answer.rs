@@ -104,11 +104,12 @@ impl Answer {
             names.extend([&change.name, &b"\0"[..], target, b"\0"].concat());
         }
         let mentions = mentions::find(question, &observed, &printed, &[&data, &names])?;
+        let times = files::sources_of_times(&changes, &observed, dirs);
         let mut inputs = with_relative_aliases(observed.inputs, question);
         inputs.extend(mentions.inputs);
         mentions.only_probed.iter().for_each(|path| reduce_to_type(&mut inputs, path, dirs));
         let mut for_replay = observed.left;
-        for_replay.extend(mentions.for_replay);
+        for_replay.extend(mentions.for_replay.into_iter().chain(times));
         let hidden = observed.hidden.keys().cloned().collect();
         // What a check builds for itself matters only if a replay restores it.
         if observed.builds_outside_checks || data.contains(&0) {

@@ -4,7 +4,7 @@
 //! names and are far more, so their data is concatenated, and a list of [`Change`]s describes it.
 
 use std::cell::LazyCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
 use std::ops::Range;
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::wrapping::Wrapping;
 use crate::commands::key::input;
+use crate::commands::key::input::{Input, Inputs};
 use crate::commands::key::locations::portable_text;
 use crate::commands::key::question::Question;
 use crate::commands::reasons::unrecordable::{MAX_WRITTEN_BYTES, MAX_WRITTEN_FILES, Unrecordable};
@@ -97,8 +98,6 @@ pub(crate) fn pack(
         observed.generated.files.iter().map(|(path, origin)| (path, *origin)).collect();
     // `cp -p` copies a time, which is another one in another checkout. `tar` and CMake copy only
     // its whole seconds.
-    let seconds =
-        |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).ok().map(|it| it.as_secs());
     let times_of_inputs = LazyCell::new(|| {
         let read = observed.read.iter().filter(|(path, _)| !origins.contains_key(path));
         let times =
@@ -136,6 +135,22 @@ pub(crate) fn pack(
         changes.push(Change { name, before: *before, after: input::of_state(path), entry });
     }
     Ok((changes, data))
+}
+
+/// The times of the inputs from which the command may have taken a time that a replay restores, as
+/// `gunzip` and `touch -r` do. Nothing tells that from a fixed time which happens to be the same.
+pub(crate) fn sources_of_times(changes: &[Change], observed: &Observed, dirs: &BaseDirs) -> Inputs {
+    let restored_time = |change: &Change| match &change.entry {
+        Entry::File(file) if file.is_dated => Some(seconds(file.modified)),
+        _ => None,
+    };
+    let restored: HashSet<_> = changes.iter().filter_map(restored_time).collect();
+    let same = observed.found_times.iter().filter(|(_, time)| restored.contains(&seconds(*time)));
+    same.map(|(path, time)| Input::modified_at(path, *time, dirs)).collect()
+}
+
+fn seconds(time: SystemTime) -> Option<u64> {
+    time.duration_since(SystemTime::UNIX_EPOCH).ok().map(|it| it.as_secs())
 }
 
 /// Replaces the paths in the file that was packed last. Its comments hold the values of variables,

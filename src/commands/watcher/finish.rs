@@ -21,6 +21,7 @@ mod written;
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 pub(in crate::commands) use self::written::Changed;
 use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
@@ -74,6 +75,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) package_variables: Vec<String>,
     /// The paths that a replay must restore.
     pub(in crate::commands) changes: Vec<Changed>,
+    /// The times at which it found its inputs. Empty unless it gave a file a time.
+    pub(in crate::commands) found_times: Vec<(PathBuf, SystemTime)>,
     /// Files in caches that tell later runs how this one ended.
     pub(in crate::commands) last_run_files: Vec<PathBuf>,
     pub(in crate::commands) generated: Generated,
@@ -177,11 +180,19 @@ impl Watcher<'_> {
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),
             changes,
+            found_times: self.found_times(),
             last_run_files: last_run.chain(&self.last_run_files).cloned().collect(),
             generated: self.generated(written, &listings),
             always_runs: self.processes.always_runs.take().or(hidden.clock_word),
             parts: Vec::new(),
         })
+    }
+
+    fn found_times(&self) -> Vec<(PathBuf, SystemTime)> {
+        if self.dated.is_empty() {
+            return Vec::new();
+        }
+        self.accessed.iter().filter_map(|(path, it)| Some((path.clone(), it.modified?))).collect()
     }
 
     fn hidden_inputs(&self, hidden: &Hidden) -> Inputs {

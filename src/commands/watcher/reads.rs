@@ -10,7 +10,7 @@ use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
 use crate::commands::config::aliases;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{Contents, GitUse, Targets};
-use crate::commands::key::input::{Input, Kind};
+use crate::commands::key::input::{Input, Kind, entry_modified};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::commands::workspace::rules::PathKind;
 use crate::memo::state;
@@ -169,7 +169,9 @@ impl Watcher<'_> {
         // The version comes first, so that a change while the file is hashed shows later.
         let version = Version::of(path);
         let fingerprint = fingerprint(kind, path);
-        let accessed = AccessedPath { kind, fingerprint, version, exposure, is_lenient, is_probed };
+        let modified = if version == Version::Absent { None } else { entry_modified(path) };
+        let accessed =
+            AccessedPath { kind, fingerprint, version, modified, exposure, is_lenient, is_probed };
         self.accessed.insert(path.to_owned(), accessed);
     }
 

@@ -136,3 +136,18 @@ class Times(Case):
             done = self.passes("chmod 755 app")
         self.assertTrue(done.is_replayed, done)
         self.assertEqual(self.prepare("stat -c '%a %Y' app"), "755 1000000000\n")
+
+    def test_a_time_is_copied(self):
+        self.checkout({})
+        for source, script in [
+            ("../in", "cp -p ../in out"),
+            ("in", "cp -p in out; rm in"),
+            ("in", "touch -r in out"),
+            ("out", "cp -p out saved; echo > out; mv saved out"),
+        ]:
+            with self.subTest(script):
+                for time in [1000, 2000, 2000]:
+                    self.prepare(f"rm -f out; touch -d @{time} {source}")
+                    done = self.passes(f"sh -c '{script}'")
+                    self.assertEqual(self.prepare("stat -c %Y out"), f"{time}\n")
+                self.assertTrue(done.is_replayed, done)
