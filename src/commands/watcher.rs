@@ -106,6 +106,8 @@ pub(super) struct Watcher<'a> {
     compared: BTreeSet<PathBuf>,
     /// The paths whose times a tool such as `make` has asked for.
     timed: FastSet<PathBuf>,
+    /// The [`OfTools::updates`] of its cached parts.
+    adopted_updates: Vec<Input>,
     /// Asked at most once, after the command has exited.
     files_by_git: OnceCell<Option<HashMap<PathBuf, bool>>>,
     former_texts: FormerTexts,
@@ -407,6 +409,7 @@ impl<'a> Watcher<'a> {
             locking: Locking::default(),
             compared: BTreeSet::new(),
             timed: FastSet::default(),
+            adopted_updates: Vec::new(),
             files_by_git: OnceCell::new(),
             former_texts: FormerTexts::default(),
             searches: Searches::new(),

@@ -149,7 +149,11 @@ impl Answer {
             parts: observed.parts,
             is_replayable: observed.always_runs.is_none(),
             ended_at: run.end,
-            tools: OfTools { variables: observed.tool_variables, hidden },
+            tools: OfTools {
+                variables: observed.tool_variables,
+                hidden,
+                updates: observed.updates,
+            },
         };
         // This fails for a time before 1970.
         let manifest =
@@ -299,7 +303,10 @@ impl Manifest {
         origins: &Origins,
     ) -> Result<Plan<'a>, Unreplayable> {
         let profiles = question.project.profiles();
-        Plan::new(&self.changes, &question.dirs, origins, profiles, question.is_compiler())
+        let plan =
+            Plan::new(&self.changes, &question.dirs, origins, profiles, question.is_compiler())?;
+        plan.check_updates(&self.tools.updates, &question.dirs)?;
+        Ok(plan)
     }
 
     pub(crate) fn stage<'a>(

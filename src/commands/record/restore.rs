@@ -20,7 +20,7 @@ use super::files::{Change, Entry, PERMISSION_BITS, PackedFile, SPECIAL_BITS, is_
 use crate::commands::config::profile::Profiles;
 use crate::commands::key::identity;
 use crate::commands::key::input;
-use crate::commands::key::input::is_absent;
+use crate::commands::key::input::{Input, is_absent};
 use crate::commands::key::locations::local_text;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::workspace::origins::{Origin, Origins};
@@ -46,6 +46,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) untouched: Vec<PathBuf>,
     /// Whether they are the outputs of a compiler, which overwrites whatever it finds.
     is_compiled: bool,
+    /// Whether a path is replaced only because it is as the command found it.
+    replaces_found: bool,
 }
 
 /// A plan whose files are written, under temporary names.
@@ -71,6 +73,7 @@ impl<'a> Plan<'a> {
             files: Vec::new(),
             untouched: Vec::new(),
             is_compiled,
+            replaces_found: false,
         };
         for change in changes {
             let Some(path) = path_in(workspace, &change.name) else {
@@ -105,6 +108,7 @@ impl<'a> Plan<'a> {
                         return Err(Unreplayable::Kept(name_of(change)));
                     }
                 }
+                plan.replaces_found |= is(change.before) && !is_absent(current);
                 plan.add(&path, change, stamp)?;
             }
             // A lock file that is there keeps its time, and thus its origin.
@@ -120,6 +124,26 @@ impl<'a> Plan<'a> {
             Some(change) => Err(Unreplayable::Changed(name_of(change))),
             None => Ok(plan),
         }
+    }
+
+    /// Fails if a build tool may skip a job whose files would be replaced. `updates` are the orders
+    /// of times for which it ran its jobs.
+    pub(crate) fn check_updates(
+        &self,
+        updates: &[Input],
+        dirs: &BaseDirs,
+    ) -> Result<(), Unreplayable> {
+        if !self.replaces_found {
+            return Ok(());
+        }
+        for [source, target] in updates.iter().filter_map(|order| order.as_order(dirs)) {
+            let times = input::modified(&source).zip(input::modified(&target));
+            if times.is_some_and(|(source, target)| source <= target) {
+                let name = target.strip_prefix(self.workspace).unwrap_or(&target);
+                return Err(Unreplayable::Kept(name.to_owned()));
+            }
+        }
+        Ok(())
     }
 
     /// Adds a change of a path whose content may be replaced.

@@ -23,6 +23,8 @@ pub(crate) struct OfTools {
     pub(crate) variables: Vec<String>,
     /// What the outputs of compilers depend on, although no search of them may show it.
     pub(in crate::commands) hidden: Vec<Input>,
+    /// The orders of times for which a build tool has replaced its targets.
+    pub(in crate::commands) updates: Vec<Input>,
 }
 
 impl<'a> Watcher<'a> {
@@ -132,6 +134,7 @@ impl<'a> Watcher<'a> {
     /// Takes what the programs within a replayed part would have shown by starting.
     pub(in crate::commands) fn adopt_tools(&mut self, tools: &OfTools, last_run_files: &[PathBuf]) {
         self.tool_variables.extend(tools.variables.iter().cloned());
+        self.adopted_updates.extend_from_slice(&tools.updates);
         tools.hidden.iter().for_each(|input| self.adopt_condition(input));
         self.last_run_files.extend(last_run_files.iter().cloned());
     }

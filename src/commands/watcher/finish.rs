@@ -4,7 +4,8 @@
 //! - `accessed` and `listings` make an input of each path that it examined or listed;
 //! - `derived` adds the sources of the generated files that it used, or finds that they are
 //!   unknown;
-//! - `orders` adds the comparisons of times that a build tool made;
+//! - `orders` adds the comparisons of times that a build tool made, and `updates` those by which it
+//!   replaced a file;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
 //! - `code` finds out whether a part has run code of the project;
 //! - `recipes` says what its own generated files were made from.
@@ -17,6 +18,7 @@ mod lock_files;
 mod orders;
 mod portable;
 mod recipes;
+mod updates;
 mod written;
 
 use std::collections::{BTreeSet, HashSet};
@@ -47,6 +49,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) left: Inputs,
     /// What a failure depends on besides.
     pub(in crate::commands) if_failed: Inputs,
+    /// The orders of times for which a build tool has replaced its targets.
+    pub(in crate::commands) updates: Vec<Input>,
     /// What the outputs of its compilers depend on, although no search of them may show it.
     pub(in crate::commands) hidden: Inputs,
     /// Whether these outputs were made for more than a check.
@@ -166,6 +170,7 @@ impl Watcher<'_> {
             doubt,
             left,
             if_failed: self.orders_of_outdated_targets(),
+            updates: self.reasons_for_updates(),
             hidden: self.hidden_inputs(&hidden),
             builds_outside_checks: self.builds_outside_checks,
             not_understood: hidden.unknown,

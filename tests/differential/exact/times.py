@@ -151,3 +151,16 @@ class Times(Case):
                     done = self.passes(f"sh -c '{script}'")
                     self.assertEqual(self.prepare("stat -c %Y out"), f"{time}\n")
                 self.assertTrue(done.is_replayed, done)
+
+    @needs("make")
+    def test_a_target_has_its_former_bytes_but_is_up_to_date(self):
+        for name, recipe in [("read", "cat in > out"), ("unread", "echo made > out")]:
+            with self.subTest(name):
+                self.checkout({"in": "made\n", "Makefile": f"out: in\n\t{recipe}\n"}, name)
+                for _ in range(2):
+                    self.prepare("echo mine > out; touch -d yesterday out")
+                    done = self.passes("make")
+                self.assertTrue(done.is_replayed, done)
+                self.write({"out": "mine\n"})
+                self.passes("make")
+                self.assertEqual(self.read("out"), "mine\n")

@@ -104,7 +104,7 @@ impl Watcher<'_> {
         orders.into_iter().map(|order| (order, input::of_order(false))).collect()
     }
 
-    fn order(&self, source: &Path, target: &Path) -> Input {
+    pub(super) fn order(&self, source: &Path, target: &Path) -> Input {
         let dirs = &self.question.dirs;
         Input::order(&dirs.portable_name(source), &dirs.portable_name(target))
     }
@@ -114,7 +114,7 @@ impl Watcher<'_> {
     }
 
     /// The paths whose times a build tool may have compared, and which the command left alone.
-    fn timed_paths(&self) -> impl Iterator<Item = Timed<'_>> {
+    pub(super) fn timed_paths(&self) -> impl Iterator<Item = Timed<'_>> {
         let dirs = &self.question.dirs;
         let install_dirs =
             if self.timed.is_empty() { Vec::new() } else { self.question.install_dirs() };

@@ -239,7 +239,7 @@ impl Watcher<'_> {
     }
 
     /// A unit and all units below it.
-    fn subtree(&self, unit: UnitId) -> BTreeSet<UnitId> {
+    pub(super) fn subtree(&self, unit: UnitId) -> BTreeSet<UnitId> {
         let (mut found, mut pending) = (BTreeSet::new(), vec![unit]);
         while let Some(unit) = pending.pop() {
             found.insert(unit);
