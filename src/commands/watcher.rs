@@ -20,6 +20,7 @@ pub(super) mod declared;
 mod finish;
 mod hidden;
 pub(super) mod interference;
+mod leftovers;
 mod locking;
 pub(super) mod output;
 mod probes;
@@ -46,6 +47,7 @@ use self::compilers::{Compilers, Hidden};
 use self::cost::{Cost, Stopwatch};
 pub(super) use self::finish::{Changed, Observed};
 use self::interference::Writes;
+use self::leftovers::Leftovers;
 use self::locking::Locking;
 use self::output::Output;
 use self::processes::{Processes, UnitId, Use};
@@ -101,6 +103,7 @@ pub(super) struct Watcher<'a> {
     /// What only a replay depends on, such as the width of the terminal.
     replay_inputs: Inputs,
     built_caches: BuiltCaches,
+    leftovers: Leftovers,
     locking: Locking,
     /// The files whose times a generator such as `cmake` has compared.
     compared: BTreeSet<PathBuf>,
@@ -406,6 +409,7 @@ impl<'a> Watcher<'a> {
             other_inputs: Inputs::new(),
             replay_inputs: Inputs::new(),
             built_caches: BuiltCaches::default(),
+            leftovers: Leftovers::default(),
             locking: Locking::default(),
             compared: BTreeSet::new(),
             timed: FastSet::default(),

@@ -20,6 +20,8 @@ pub(crate) enum Doubt {
     PartlyUpdated(String),
     /// It used the bytecode of this source, and might have failed if it had compiled that.
     HiddenWarning(String),
+    /// A build script used this path, which an earlier run had left.
+    Leftover(String),
 }
 
 impl fmt::Display for Doubt {
@@ -38,6 +40,9 @@ impl fmt::Display for Doubt {
             }
             Self::HiddenWarning(file) => {
                 write!(f, "the bytecode of {file} hides a warning, and warnings may be errors")
+            }
+            Self::Leftover(path) => {
+                write!(f, "a build script used {path}, which an earlier run has left; {cure}")
             }
             Self::OtherCheckout(file) => {
                 write!(f, "it read {file}, which is in another checkout of this repository")

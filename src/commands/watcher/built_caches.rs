@@ -58,6 +58,7 @@ impl BuiltCaches {
 impl Watcher<'_> {
     /// Notes an access to a path in the cache of a build tool.
     pub(super) fn note_look(&mut self, path: &Path, exposure: Exposure) {
+        self.note_leftover(path, exposure);
         let (by_tool, by_other) = (self.processes.tool().is_some(), self.is_other_program());
         let is_read = exposure == Exposure::Content;
         let compiles = self.processes.traits().compiles || !by_tool && !by_other;

@@ -36,6 +36,7 @@ impl Watcher<'_> {
             Change::Truncate | Change::Write | Change::SetAttributes | Change::SetTimes
         );
         let Some(resolved) = self.resolve(path, follows_last_symlink) else { return };
+        self.note_renewal(&resolved, change);
         if self.predict_failure(&resolved, change) {
             return;
         }

@@ -69,6 +69,8 @@ pub(super) struct Unit<'a> {
     pub(super) runs_built_program: bool,
     /// Whether that was a test, which its tool never skips.
     is_test: bool,
+    /// The directory that `job_folder` names, if it is a build script.
+    pub(super) script_folder: Option<PathBuf>,
 }
 
 pub(super) struct Tool<'a> {
@@ -278,11 +280,17 @@ impl<'a> Processes<'a> {
         let mut traits = Traits { executable, compiler: parent.compiler, ..Traits::default() };
         if let Some(tool) = self.units[unit].parent.and_then(|it| self.units[it].tool.as_ref()) {
             let folder = tool.build.job_folder.as_deref().and_then(variable);
-            let folder = folder.and_then(|it| Path::new(it).parent()?.canonicalize().ok());
-            self.job_folders.extend(folder.map(|folder| (folder, unit)));
+            let mut scripts = tool.profile.parts.iter().filter(|it| it.kind == PartKind::Script);
+            let is_script = scripts.any(|rule| rule.is_child(&program.path));
+            let beside = folder.and_then(|it| Path::new(it).parent()?.canonicalize().ok());
+            self.job_folders.extend(beside.map(|beside| (beside, unit)));
             let mut tests = tool.profile.parts.iter().filter(|rule| rule.kind == PartKind::Test);
             let is_test = tests.any(|rule| rule.is_child(&program.path));
             self.units[unit].is_test |= is_test;
+            if is_script {
+                self.units[unit].script_folder =
+                    folder.and_then(|it| Path::new(it).canonicalize().ok());
+            }
         }
         let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
         traits.overwrites_outputs = self.tools(unit).any(|it| any_matches(&it.build.helpers, name));

@@ -237,6 +237,7 @@ impl Watcher<'_> {
     pub(super) fn track_listing(&mut self, dir: &Path) {
         self.track_access(dir, Exposure::Metadata);
         self.note_listing_in_cache(dir);
+        self.note_listed_leftovers(dir);
         let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
         if searched.any(|it| it == dir)
             || matches!(self.kind(dir), PathKind::Ignored | PathKind::Cache(_))

@@ -100,3 +100,18 @@ std::fs::read("target/tmp/left").unwrap(); }\n""",
         self.passes(TEST, SOMETHING="1")
         self.write({"evalmesh.toml": 'without_variables = ["SOMETHING"]\n'})
         self.assert_is_shared(TEST, SOMETHING="1")
+
+    @needs("cargo")
+    def test_a_build_script_finds_what_it_has_left(self):
+        self.checkout(crate_with_script("""println!("cargo:rerun-if-changed=job");
+assert!(std::process::Command::new("sh").arg("job").status().unwrap().success());"""))
+        renewing = "mkdir -p dir; echo > dir/file; echo > stamp"
+        for job in [renewing, "test -e stamp; echo > stamp", "echo > dir/file", "echo *",
+                    "echo >> stamp", f"unlink stamp; {renewing}"]:
+            with self.subTest(job):
+                self.write({"job": f"cd $OUT_DIR; {job}\n"})
+                if renewing in job:
+                    self.assert_is_shared("cargo check")
+                else:
+                    self.assertIn("an earlier run has left", self.passes("cargo check").stderr)
+                    self.assertIn("is unknown", self.passes("cargo check -q").stderr)

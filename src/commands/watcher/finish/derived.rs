@@ -98,6 +98,9 @@ impl Watcher<'_> {
         if let Some(file) = &self.doubted_bytecode {
             return Some(Doubt::UnknownOrigin(self.display(file)));
         }
+        if let Some(path) = &self.leftovers.used {
+            return Some(Doubt::Leftover(self.display(path)));
+        }
         let source = self.source_with_hidden_warning(read)?;
         Some(Doubt::HiddenWarning(self.display(source)))
     }
