@@ -101,7 +101,7 @@ impl<'a> Watcher<'a> {
         let knows_sources = !matches!(kind, PartKind::Test | PartKind::Script);
         for input in inputs {
             if let Some(paths) = input.as_order(&self.question.dirs) {
-                if !paths.iter().any(|path| self.is_own_change(path)) {
+                if paths.iter().all(|path| self.has_kept_time(path)) {
                     self.add_other_input(input.clone());
                 }
             } else if knows_sources {

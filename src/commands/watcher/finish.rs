@@ -257,9 +257,14 @@ impl Watcher<'_> {
     /// tools took for current, so `touch` must lead to a new run.
     fn add_times(&self, inputs: &mut Inputs) {
         let dirs = &self.question.dirs;
-        let counts = |path: &&PathBuf| !self.is_changed(path) && path.is_file();
-        let files = self.accessed.iter().filter(|(_, it)| !it.is_probed).map(|(path, _)| path);
-        let files = files.filter(counts);
-        inputs.extend(files.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
+        for (path, found) in
+            self.accessed.iter().filter(|(path, it)| !it.is_probed && path.is_file())
+        {
+            if !self.is_changed(path) {
+                inputs.extend([Input::at(Kind::Stamp, path, dirs).now(dirs)]);
+            } else if self.has_kept_time(path) {
+                inputs.extend(found.modified.map(|time| Input::modified_at(path, time, dirs)));
+            }
+        }
     }
 }

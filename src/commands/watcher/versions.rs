@@ -98,6 +98,13 @@ impl Watcher<'_> {
         !is_same && !self.is_own_change(path) && !self.rules.is_disposable(path)
     }
 
+    /// Whether a path has the time at which the command found it. `chmod` leaves that alone.
+    pub(super) fn has_kept_time(&self, path: &Path) -> bool {
+        let is_same = |it: &AccessedPath| path.is_file() && it.version.is_same_file(path);
+        !self.is_own_change(path)
+            || !self.dated.contains(path) && self.accessed.get(path).is_some_and(is_same)
+    }
+
     /// A generated file that the command took for current, and that another build has replaced.
     pub(super) fn replaced_derived_file(&self) -> Option<&Path> {
         let mut files = self.derived.iter().filter(|(path, _)| !self.is_own_change(path));

@@ -164,3 +164,13 @@ class Times(Case):
                 self.write({"out": "mine\n"})
                 self.passes("make")
                 self.assertEqual(self.read("out"), "mine\n")
+
+    @needs("make")
+    def test_touch_of_a_source_whose_mode_is_set(self):
+        makefile = "test: out\n\tchmod 644 in\n\tgrep good out\nout: in\n\tcat in > out\n"
+        self.checkout({"in": "bad\n", "Makefile": makefile})
+        self.prepare("chmod 644 in; echo good > out")
+        self.passes("make test")
+        self.assertTrue(self.passes("make test").is_replayed)
+        self.outdate("out", "in")
+        self.assert_fails_as_bare("make test")

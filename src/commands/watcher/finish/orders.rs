@@ -40,7 +40,7 @@ impl Watcher<'_> {
     fn orders_for_generator(&self) -> Vec<Input> {
         let dirs = &self.question.dirs;
         let files = self.compared.iter().filter(|path| {
-            path.starts_with(&dirs.workspace) && !self.is_own_change(path) && path.is_file()
+            path.starts_with(&dirs.workspace) && self.has_kept_time(path) && path.is_file()
         });
         let sources: Vec<_> =
             files.filter_map(|path| Some((input::modified(path)?, path))).collect();
@@ -131,7 +131,7 @@ impl Watcher<'_> {
                 || SYSTEM_DIRS.iter().any(|dir| path.starts_with(dir))
                 || install_dirs.iter().any(|dir| path.starts_with(dir)) && is_program()
         };
-        let kept = self.timed.iter().map(PathBuf::as_path).filter(|it| !self.is_own_change(it));
+        let kept = self.timed.iter().map(PathBuf::as_path).filter(|it| self.has_kept_time(it));
         let timed = kept.filter_map(|path| Some((input::modified(path)?, path)));
         timed.filter(move |(_, path)| !is_surrounding(path))
     }

@@ -47,7 +47,7 @@ impl Watcher<'_> {
     /// The files that the command wrote after a tool had asked for their times, with those times.
     fn updated_targets(&self) -> BTreeMap<&Path, SystemTime> {
         let found = self.timed.iter().filter(|path| self.derived.contains_key(*path));
-        let written = found.filter(|path| self.is_own_change(path));
+        let written = found.filter(|path| !self.has_kept_time(path));
         written.filter_map(|it| Some((it.as_path(), self.accessed.get(it)?.modified?))).collect()
     }
 
