@@ -7,6 +7,7 @@
 //! - `orders` adds the comparisons of times that a build tool made, and `updates` those by which it
 //!   replaced a file;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
+//! - `reports` finds the places to which a check was asked to write;
 //! - `code` finds out whether a part has run code of the project;
 //! - `recipes` says what its own generated files were made from.
 
@@ -18,9 +19,11 @@ mod lock_files;
 mod orders;
 mod portable;
 mod recipes;
+mod reports;
 mod updates;
 mod written;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -238,9 +241,14 @@ impl Watcher<'_> {
                 && matches!(self.rules.kind(path), PathKind::Cache(Contents::Validated))
                 || self.is_product_in_cache(path)
         };
+        let places = LazyCell::new(|| self.named_places());
         let is_named = |path: &PathBuf| {
-            let path = path.to_string_lossy();
-            self.question.argv.iter().any(|arg| arg.contains(&*path))
+            let text = path.to_string_lossy();
+            self.question.argv.iter().any(|arg| arg.contains(&*text))
+                || self.rules.kind(path) == PathKind::Temporary
+                    && !self.rules.is_download(path)
+                    && !self.rules.is_disposable(path)
+                    && places.iter().any(|place| path.starts_with(place))
         };
         let is_doubted = |path: &PathBuf| {
             has_doubt

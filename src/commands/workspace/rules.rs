@@ -184,6 +184,11 @@ impl<'a> Rules<'a> {
         self.is_in(&self.downloads, path)
     }
 
+    /// Whether `path` is one of the temporary directories.
+    pub(crate) fn is_temporary_root(&self, path: &Path) -> bool {
+        self.temporary.iter().any(|place| place.root_of(path, self.workspace()) == Some(path))
+    }
+
     /// Whether `path` belongs to an installed package.
     pub(crate) fn is_installed(&self, path: &Path) -> bool {
         self.is_in(&self.installed, path)

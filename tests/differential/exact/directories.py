@@ -3,6 +3,7 @@
 import os
 import struct
 import sys
+import tempfile
 
 from .support import Case, needs, sh
 
@@ -97,3 +98,12 @@ class Directories(Case):
         self.prepare("rm copy")
         self.passes("cp title copy")
         self.assertEqual(self.prepare("stat -c %a copy"), "640\n")
+
+    @needs("make")
+    def test_a_check_is_given_the_directory_of_its_report(self):
+        reports = self.enterContext(tempfile.TemporaryDirectory())
+        self.checkout({"Makefile": "test:\n\techo passed > $(OUT)/report\n"})
+        for argument, variables in [(f"OUT={reports}", {}), ("", {"OUT": reports})]:
+            for _ in range(2):
+                self.passes(f"make test {argument}", **variables)
+                self.prepare(f"rm {reports}/report")

@@ -115,3 +115,10 @@ assert!(std::process::Command::new("sh").arg("job").status().unwrap().success())
                 else:
                     self.assertIn("an earlier run has left", self.passes("cargo check").stderr)
                     self.assertIn("is unknown", self.passes("cargo check -q").stderr)
+
+    @needs("cargo", "cargo-nextest")
+    def test_nextest_builds_the_programs_that_it_lists(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        for _ in range(2):
+            self.passes("cargo nextest list")
+            self.prepare("rm -r target")
