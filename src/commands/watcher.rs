@@ -58,11 +58,11 @@ use super::key::input;
 use super::key::input::{INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
 use super::key::locations::Location;
 use super::key::question::Question;
+use super::key::repository;
 use super::key::search_path::Searches;
 use super::key::texts::FormerTexts;
 use super::progress::Progress;
 use super::reasons::unrecordable::Unrecordable;
-use super::workspace::git;
 use super::workspace::origins::{Origin, Origins};
 use super::workspace::owner::Owner;
 use super::workspace::rules::{PathKind, Rules};
@@ -147,7 +147,7 @@ pub(super) struct Watcher<'a> {
     warnings: Warnings,
     /// The directories in `.git` that a program has listed; see [`Self::is_source_search`].
     walked_git_dirs: HashSet<PathBuf>,
-    /// See [`git::shared_dir`].
+    /// See [`repository::shared_dir`].
     shared_git_dir: Option<PathBuf>,
     compilers: Compilers<'a>,
     /// What the outputs of its parts depend on.
@@ -433,7 +433,7 @@ impl<'a> Watcher<'a> {
             doubted_bytecode: None,
             warnings: Warnings::default(),
             walked_git_dirs: HashSet::new(),
-            shared_git_dir: git::shared_dir(&question.dirs.workspace),
+            shared_git_dir: repository::shared_dir(&question.dirs.workspace),
             compilers: Compilers::default(),
             hidden: Hidden::default(),
             builds_outside_checks: false,

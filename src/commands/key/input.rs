@@ -19,7 +19,7 @@ use walkdir::WalkDir;
 
 use super::locations::{self, Location, portable_text};
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::{confinement, libraries, search_path, texts, variables};
+use super::{confinement, libraries, repository, search_path, texts, variables};
 use crate::commands::config::patterns::Glob;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
@@ -77,6 +77,7 @@ pub(crate) const KERNEL: &str = "the kernel's release";
 pub(crate) const PROCESSOR: &str = "the kind of processor";
 pub(crate) const IGNORED_SIGNALS: &str = "the set of ignored signals";
 pub(crate) const SANDBOX: &str = "the sandbox";
+pub(crate) const EXCLUSIONS: &str = "what git's settings exclude";
 pub(crate) const WAY_OUT: &str = "the way out of the project";
 /// Followed by a portable name.
 pub(crate) const MOUNT: &str = "the mount of ";
@@ -460,6 +461,7 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             Location::Workspace.path(dirs).unwrap_or_default().to_owned()
         }
         WAY_OUT => super::way::out_of_workspace(dirs),
+        EXCLUSIONS => repository::exclusions(dirs),
         SANDBOX => confinement::of_process(),
         HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
         PROCESSOR => {

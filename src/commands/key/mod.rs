@@ -7,6 +7,7 @@ pub(super) mod input;
 pub(super) mod libraries;
 pub(super) mod locations;
 pub(super) mod question;
+pub(super) mod repository;
 pub(super) mod search_path;
 pub(super) mod texts;
 pub(super) mod variables;

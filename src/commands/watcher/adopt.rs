@@ -52,7 +52,9 @@ impl<'a> Watcher<'a> {
                 Kind::Machine if input.name == input::WORKSPACE_BY_NAME => {
                     self.enters_workspace_by_name = true;
                 }
-                Kind::Machine if input.name == input::WAY_OUT => {
+                Kind::Machine
+                    if input.name == input::WAY_OUT || input.name == input::EXCLUSIONS =>
+                {
                     self.add_other_input(input.clone())
                 }
                 Kind::Machine if input.name == OUTPUT_WIDTH => self.on_terminal_size(true),

@@ -5,6 +5,8 @@ use std::path::Path;
 use super::{Watcher, exists};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::GitUse;
+use crate::commands::key::input::{EXCLUSIONS, Input, Kind};
+use crate::commands::key::repository::{EXCLUDE_FILE, USER_SETTINGS};
 use crate::observe::Access;
 
 impl Watcher<'_> {
@@ -47,11 +49,19 @@ impl Watcher<'_> {
         // They are read for the name of the user's list of ignored files.
         let is_setting = || {
             let below = self.question.dirs.home.as_ref().and_then(|it| path.strip_prefix(it).ok());
-            below.is_some_and(|it| it == ".gitconfig" || it == ".config/git/config")
+            below.is_some_and(|it| USER_SETTINGS.iter().any(|name| it == *name))
         };
         match (self.processes.traits().git, access) {
             (GitUse::Input | GitUse::Probed, _) => false,
-            (GitUse::ListedFiles, _) => is_in_git() || is_of_worktree() || is_setting(),
+            (GitUse::ListedFiles, _) => {
+                let is_search = is_in_git() || is_of_worktree() || is_setting();
+                // A file that these hide becomes no input. A build tool wants only its time.
+                let hides_files = path.ends_with(EXCLUDE_FILE) || is_setting();
+                if is_search && hides_files && self.processes.tool().is_none() {
+                    self.add_other_input(Input::new(Kind::Machine, EXCLUSIONS));
+                }
+                is_search
+            }
             _ if !is_in_git() => false,
             (GitUse::Walked, Access::List) => {
                 self.walked_git_dirs.insert(path.to_owned());

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
-use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,15 +12,6 @@ pub(crate) fn files(dir: &Path) -> Option<HashMap<PathBuf, bool>> {
     let listed = git(dir, &["ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard"])?;
     let file = |line: &[u8]| Some((dir.join(OsStr::from_bytes(line.get(2..)?)), line[0] != b'?'));
     Some(listed.split(|byte| *byte == 0).filter_map(file).collect())
-}
-
-/// The folder in which git keeps the data of a worktree together with that of its main checkout.
-/// `None` unless `.git` is a file.
-pub(crate) fn shared_dir(workspace: &Path) -> Option<PathBuf> {
-    let link = fs::read_to_string(workspace.join(".git")).ok()?;
-    let own = workspace.join(link.strip_prefix("gitdir:")?.trim());
-    let common = fs::read_to_string(own.join("commondir")).unwrap_or_default();
-    own.join(common.trim()).canonicalize().ok()
 }
 
 /// Finds one among the files that a command read that is code of the same project, but lies in

@@ -63,3 +63,12 @@ class Forgiven(Case):
                     self.assertTrue(self.passes("./job").is_replayed)
                 else:
                     self.assert_fails_as_bare("./job")
+
+    def test_a_linter_passes_over_what_git_excludes(self):
+        self.checkout({"ruff": '#!/bin/sh\nread name < .git/info/exclude; [ "$name" = bad.py ]\n'})
+        self.write({".git/info/exclude": "bad.py\n"})
+        self.passes("./ruff")
+        self.write({".git/info/exclude": "bad.py\n# A comment\n"})
+        self.assertTrue(self.passes("./ruff").is_replayed)
+        self.write({".git/info/exclude": ""})
+        self.assert_fails_as_bare("./ruff")
