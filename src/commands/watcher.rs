@@ -121,6 +121,8 @@ pub(super) struct Watcher<'a> {
     was_absent: FastMap<PathBuf, bool>,
     /// The paths that it changed in the directories that it created.
     changed_below: FastSet<PathBuf>,
+    /// The missing paths that it has tried to remove.
+    cleared: FastSet<PathBuf>,
     /// The new directory that it listed last, with its stamp.
     last_new_listing: Option<(PathBuf, Option<Stamp>)>,
     /// What is told of each change. Only the watcher of a whole command has it.
@@ -420,6 +422,7 @@ impl<'a> Watcher<'a> {
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),
             changed_below: FastSet::default(),
+            cleared: FastSet::default(),
             last_new_listing: None,
             writes: None,
             moved_dirs: HashSet::new(),

@@ -179,7 +179,8 @@ pub(crate) struct Build {
     pub(crate) tracks_commands: bool,
     /// A variable of a job that names a folder. The tool stores the job's output beside it.
     pub(crate) job_folder: Option<String>,
-    /// Programs that have `overwrites_outputs` when a job runs them.
+    /// Programs that have `overwrites_outputs` when a job runs them. A name may be followed by an
+    /// argument that the program must have.
     pub(crate) helpers: Vec<String>,
     /// Names of the files that describe the build. Variables that they name affect what is built.
     pub(crate) scripts: Vec<String>,

@@ -65,6 +65,8 @@ impl Watcher<'_> {
             Change::Write | Change::SetAttributes | Change::SetTimes | Change::SetOfLink => {
                 self.track_access(&resolved, Exposure::Content);
             }
+            // After `rm -f`, it succeeds whatever was there.
+            Change::CreateNew if self.cleared.contains(&resolved) => {}
             // An exclusive create (`O_EXCL`), often of a scratch file with a random name. If it is
             // removed again, its `Existence` input is dropped when the command ends. Otherwise the
             // inputs would differ in every run.
@@ -160,6 +162,9 @@ impl Watcher<'_> {
             | Change::SetTimes
                 if !exists =>
             {
+                if change == Change::Remove {
+                    self.cleared.insert(path.to_owned());
+                }
                 // In a temporary directory too: a clean-up must run once there is something.
                 if !matches!(self.kind(path), PathKind::Cache(_)) {
                     self.track_access(path, Exposure::Existence);

@@ -81,6 +81,13 @@ pub(super) struct Tool<'a> {
 }
 
 impl Tool<'_> {
+    /// Whether a program with this name and these arguments is one of its `helpers`.
+    fn is_helper(&self, name: &[u8], args: &[String]) -> bool {
+        let helpers = &self.build.helpers;
+        any_matches(helpers, name)
+            || args.iter().any(|arg| any_matches(helpers, [name, arg.as_bytes()].join(&b' ')))
+    }
+
     /// Whether it finds variables for its jobs in this file.
     pub(super) fn is_setting(&self, path: &Path) -> bool {
         let path = path.as_os_str().as_encoded_bytes();
@@ -293,7 +300,7 @@ impl<'a> Processes<'a> {
             }
         }
         let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
-        traits.overwrites_outputs = self.tools(unit).any(|it| any_matches(&it.build.helpers, name));
+        traits.overwrites_outputs = self.tools(unit).any(|it| it.is_helper(name, args));
         let mut profiles = self.profiles.of(&[&names[0], &names[1]], args);
         // A compiler vouches for the programs that it starts, which are large to search.
         profiles.retain(|(profile, _)| {

@@ -107,3 +107,20 @@ class Directories(Case):
             for _ in range(2):
                 self.passes(f"make test {argument}", **variables)
                 self.prepare(f"rm {reports}/report")
+
+    @needs("make")
+    def test_a_recipe_makes_a_link_that_is_there(self):
+        self.checkout({"Makefile": "plain:\n\tln -s title a\n"
+                                   "forced:\n\tln -sf title b; rm -f c; ln -s title c\n"})
+        self.passes("make plain")
+        self.assert_fails_as_bare("make plain")
+        self.passes("make forced")
+        self.assertTrue(self.passes("make forced").is_replayed)
+
+    @needs("make")
+    def test_a_recipe_makes_a_directory_anew(self):
+        self.checkout({"Makefile": "all:\n\trm -rf dist; umask 22; mkdir dist\n"})
+        for mode in [755, 700]:
+            self.prepare(f"mkdir -p dist; chmod {mode} dist")
+            self.passes("make")
+        self.assertEqual(self.prepare("stat -c %a dist"), "755\n")

@@ -143,17 +143,19 @@ impl Watcher<'_> {
                 && self.question.is_check
                 && self.rules.kind(path) == PathKind::Temporary
                 && is_random(path);
-        // All that was looked for in a new directory was missing only because that was.
-        let is_new_dir = !existed && path.is_dir();
-        let is_rebuilt =
-            exposure < Exposure::Content && exists && accessed.is_lenient && !is_new_dir;
+        // All that was looked for in a new directory was missing only because that was. And a
+        // replay does not make an old one anew.
+        let is_dir = path.is_dir() && !(existed && path.is_symlink());
+        let is_rebuilt = exposure < Exposure::Content && exists && accessed.is_lenient && !is_dir;
         // The answer stays valid for the next run, although the file exists by then.
         let is_new_lock_file = !existed && exists && self.rules.is_lock_file(path);
         match exposure {
             _ if self.rules.is_disposable(path) => Exposure::Nothing,
             _ if is_scratch_file || is_rebuilt || is_new_lock_file => Exposure::Nothing,
             // A test or linter overwrote its last report without reading it.
-            Exposure::Metadata if exists && self.question.is_check => Exposure::Existence,
+            Exposure::Metadata if exists && !is_dir && self.question.is_check => {
+                Exposure::Existence
+            }
             _ => exposure,
         }
     }
