@@ -171,7 +171,8 @@ impl Node {
     }
 
     /// Gives a label to a member that this node has invited. Simulated nodes use no invitations.
-    #[cfg(all(test, unix, feature = "cli", feature = "sim"))]
+    #[cfg(test)]
+    #[cfg(all(unix, feature = "cli", feature = "sim"))]
     pub(crate) async fn give_label(&self, member: NodeId, label: Label) {
         let members = self.cassette().trust().unwrap().members;
         let grant = members.current_grant(self.id(), member, crate::membership::Role::Member);

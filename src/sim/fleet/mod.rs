@@ -14,7 +14,8 @@ mod machine;
 mod process;
 mod settings;
 mod trace;
-#[cfg(all(test, unix, feature = "cli"))]
+#[cfg(test)]
+#[cfg(all(unix, feature = "cli"))]
 mod trust_tests;
 mod world;
 

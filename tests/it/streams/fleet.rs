@@ -63,11 +63,11 @@ async fn a_follower_is_told_which_producer_it_has_lost() {
     let mut own = producer.ask(speak()).stream();
     speaker.say("a");
     expect(&mut own, "a").await;
-    let mut followed = follower.follow(speak().id().unwrap());
-    expect(&mut followed, "a").await;
+    let mut stream = follower.follow(speak().id().unwrap());
+    expect(&mut stream, "a").await;
     let expected = format!("the machine that ran it, {}", producer.id().short());
     producer.shutdown();
-    let error = rest(followed).await.end.unwrap_err().to_string();
+    let error = rest(stream).await.end.unwrap_err().to_string();
     assert!(error.contains(&expected), "{error}");
 }
 

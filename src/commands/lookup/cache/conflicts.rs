@@ -149,16 +149,16 @@ impl Cache<'_> {
     /// command is flaky.
     pub(crate) async fn note_unrecorded(
         &mut self,
-        status: i32,
+        code: i32,
         reason: &Unrecordable,
         inputs: Option<&Inputs>,
     ) -> Result<bool, EvalError> {
         let states = self.states.clone();
         let has_read_an_edit = inputs.is_some_and(|inputs| self.has_read_an_edit(inputs));
-        if states.is_empty() || has_read_an_edit || (status == 0 && !self.is_verifying) {
+        if states.is_empty() || has_read_an_edit || (code == 0 && !self.is_verifying) {
             return Ok(false);
         }
-        let reply = Reply { status: Status::Exit(status), ..Reply::ok("") };
+        let reply = Reply { status: Status::Exit(code), ..Reply::ok("") };
         self.reload(&states).await?;
         if reason.leaves_status_valid() && (inputs.is_some() || !self.may_have_read_an_edit()) {
             let earlier = self.compare(&states, &reply).await?;
@@ -166,7 +166,7 @@ impl Cache<'_> {
                 return Ok(true);
             }
         }
-        if status != 0 && !self.is_flaky() {
+        if code != 0 && !self.is_flaky() {
             self.outdate_passes(&states, &reply).await?;
         }
         Ok(false)
@@ -200,18 +200,14 @@ impl Cache<'_> {
                 if download.status != reply.status {
                     earlier.contradicted.push((state, entry.id));
                 }
-            } else if self.is_verifying || !reply.status.is_ok() {
-                match entry.get().await? {
-                    Some(answer) if answer.status != reply.status => {
-                        // Otherwise it is out of use, and its producer is not to blame.
-                        if self.host.accepts_all(&Manifest::parts_of(&answer)).await? {
-                            earlier.contradicted.push((state, entry.id));
-                        }
-                    }
-                    Some(answer) => {
-                        self.differing_files.extend(Manifest::differing_files(&answer, reply));
-                    }
-                    None => {}
+            } else if (self.is_verifying || !reply.status.is_ok())
+                && let Some(answer) = entry.get().await?
+            {
+                if answer.status == reply.status {
+                    self.differing_files.extend(Manifest::differing_files(&answer, reply));
+                } else if self.host.accepts_all(&Manifest::parts_of(&answer)).await? {
+                    // Otherwise it is out of use, and its producer is not to blame.
+                    earlier.contradicted.push((state, entry.id));
                 }
             }
             let marker = self.entry(FAILED_ONCE, state)?;
