@@ -7,8 +7,8 @@
 //! An *index* names the lists of a key. Nodes with a label have one of their own: they cannot read
 //! that of the others, and would replace it.
 //!
-//! Invariant: lists are only hints. A lost, outdated or forged one can cause a miss, but no wrong
-//! hit. So concurrent writers need no lock, and the caller's trust does not apply to them.
+//! Invariant: lists are only hints. A lost, outdated or forged one can hide an entry, but leads to
+//! none for other inputs. So concurrent writers need no lock, and `accept` does not apply to them.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::node::control::calls;
-use crate::request::{Label, Terms};
+use crate::request::{Accept, Label, Terms};
 
 /// Limit on the lists of one key. Unrelated projects share a key if they use the same command line.
 const MAX_LISTS: usize = 64;
@@ -106,7 +106,9 @@ impl Lists {
     ) -> Result<Digest, EvalError> {
         let encoded = encode(&inputs);
         let list = encoded.answer();
-        let entry = self.host.entry(LIST_KIND, list)?;
+        // The records of another node may end with its membership, before this node's answer does.
+        let own = Self { host: self.host.accept(Accept::Only([].into())), key: self.key };
+        let entry = own.host.entry(LIST_KIND, list)?;
         if entry.get().await?.is_none() {
             entry.put(encoded).await?;
         }
@@ -114,7 +116,10 @@ impl Lists {
         let mut summaries = self.index(label, false).await?.summaries;
         let is_same = |other: &Summary| other.list == list && other.witnesses == witnesses;
         let now = crate::node::unix_micros();
-        if has_failed || !summaries.first().is_some_and(is_same) {
+        if has_failed
+            || !summaries.first().is_some_and(is_same)
+            || !own.index(label, false).await?.summaries.iter().any(is_same)
+        {
             summaries.retain(|other| !is_same(other));
             summaries.truncate(MAX_LISTS - 1);
             summaries

@@ -29,6 +29,7 @@ pub(crate) struct Refuted(Vec<Disagreement>);
 pub(crate) struct UsedPart {
     /// `None` if it has failed.
     pub(crate) answer: Option<ContentId>,
+    pub(crate) is_compiler: bool,
     pub(crate) subject: Subject,
     /// The times of the subject's refutations that came before this run of it.
     pub(crate) earlier: Vec<u64>,
@@ -107,7 +108,7 @@ impl Refuted {
     /// recorded, and this still leads to the entries that it contradicts.
     pub(crate) fn renew(&self, state: Digest) -> Digest {
         let applies = |it: &&Disagreement| match it.finding {
-            Finding::Spurious => it.subject == Subject::in_state(it.subject.topic(), state),
+            Finding::OutdatedAlone => it.subject == Subject::in_state(it.subject.topic(), state),
             _ => !it.is_open,
         };
         // One run may have refuted several states, of which not all apply to each caller.

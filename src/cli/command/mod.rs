@@ -186,6 +186,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         return uncached(Unobserved::FileSizeLimit, false);
     }
     question.timeout = timeout;
+    question.compares_files = options.verify.is_some();
     if let Some(&JobArgs { project_files, may_put_off, .. }) = job {
         question.turns = TurnOptions { project_files, may_put_off };
     }

@@ -67,6 +67,8 @@ pub(crate) struct Question {
     /// The time limit. It is not part of any key.
     pub(crate) timeout: Option<Duration>,
     pub(crate) turns: TurnOptions,
+    /// Whether the caller wants to know which files differ from those of the cached answer.
+    pub(crate) compares_files: bool,
     /// `None` if the command has the standard streams and signals of this process.
     pub(crate) embedding: Option<Embedding>,
     /// Set if it runs within another command.
@@ -148,6 +150,7 @@ impl Question {
             streams: if embedding.is_some() { Streams::CAPTURED } else { Streams::current() },
             timeout: None,
             turns: TurnOptions::default(),
+            compares_files: false,
             embedding,
             part: None,
         }))
@@ -210,6 +213,7 @@ impl Question {
             streams,
             timeout,
             turns: TurnOptions::default(),
+            compares_files: false,
             embedding,
             part,
         }

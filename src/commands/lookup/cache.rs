@@ -24,7 +24,7 @@ use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::key::question::Question;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
-use crate::commands::record::answer::{Answer, Manifest};
+use crate::commands::record::answer::{Answer, Manifest, input_of_failures};
 use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
@@ -66,6 +66,8 @@ type Fingerprints = HashMap<Input, Digest, foldhash::fast::RandomState>;
 pub(crate) struct State {
     pub(crate) scope: Scope,
     digest: Digest,
+    /// Whether the list is that of a failure.
+    is_of_failure: bool,
 }
 
 /// The recorded answer that an embedded command or a part has replayed or committed.
@@ -88,6 +90,8 @@ pub(crate) struct Cache<'a> {
     failed: Vec<(ListId, u64)>,
     /// The states that it has found so far. They are those from before the command's run.
     pub(crate) states: Vec<State>,
+    /// After a failure: the state of a pass with the same inputs, if that is none of `states`.
+    unlisted: Option<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
     fingerprints: Fingerprints,
     looked_up_at: SystemTime,
@@ -124,6 +128,7 @@ impl<'a> Cache<'a> {
             untried: VecDeque::new(),
             failed: Vec::new(),
             states: Vec::new(),
+            unlisted: None,
             fingerprints: HashMap::default(),
             looked_up_at: SystemTime::UNIX_EPOCH,
             took_before: None,
@@ -188,7 +193,11 @@ impl<'a> Cache<'a> {
             self.fingerprints.insert((*input).clone(), own.unwrap_or(fingerprint));
         }
         let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
-        let state = State { scope, digest: state_of(key, fingerprinted) };
+        let state = State {
+            scope,
+            digest: state_of(key, fingerprinted),
+            is_of_failure: inputs.contains(&input_of_failures()),
+        };
         tracing::trace!(?scope, %list, inputs = inputs.len(), "fingerprinted a list");
         Ok(Some((state, inputs)))
     }
@@ -249,6 +258,14 @@ impl<'a> Cache<'a> {
         let has_failed = !reply.status.is_ok();
         let (state, list) = self.add(scope_of(needs_folder), &all_inputs, took, has_failed).await?;
 
+        if has_failed && doubt.is_none() {
+            // A pass that has read the same files would be here, even if no index has its list.
+            let only_failures = input_of_failures();
+            let read = inputs.iter().filter(|(input, _)| **input != only_failures);
+            let digest = state_of(self.key(Scope::Shared), read.map(|(input, it)| (input, *it)));
+            let of_pass = State { scope: Scope::Shared, digest, is_of_failure: false };
+            self.unlisted = Some(of_pass).filter(|it| !self.states.contains(it));
+        }
         let own: Vec<_> = of_verdict.map(|(state, _)| state).into_iter().chain([state]).collect();
         let admitted = self.admit(&own, doubt.is_some(), &reply).await;
         if is_part {
@@ -370,7 +387,8 @@ impl<'a> Cache<'a> {
         let witnesses = files.into_iter().rev().step_by(step).collect();
         let list = self.lists(scope).add(&list, witnesses, took, has_failed).await?;
         let digest = state_of(self.key(scope), inputs.iter().map(|(input, it)| (input, *it)));
-        Ok((State { scope, digest }, list))
+        let is_of_failure = inputs.contains_key(&input_of_failures());
+        Ok((State { scope, digest, is_of_failure }, list))
     }
 
     fn entry(&self, kind: &str, state: State) -> Result<Entry<'a>, EvalError> {

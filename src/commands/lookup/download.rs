@@ -16,6 +16,7 @@ use crate::eval::Answer;
 use crate::id::ContentId;
 use crate::memo::entry::Entry;
 use crate::node::{Delay, Download};
+use crate::reply::Reply;
 
 /// For how long the rate is measured, and how much a run must save at least.
 const COMMAND_GRACE: Duration = Duration::from_secs(1);
@@ -25,6 +26,8 @@ const PART_GRACE: Duration = Duration::from_millis(500);
 const RUN_TIME_FACTOR: u32 = 2;
 /// What is assumed to have arrived at least. A holder may take a moment to send the first bytes.
 const MIN_SAMPLE_BYTES: u64 = 64 * 1024;
+/// How long a run that has ended waits for the answer that it is compared with.
+const COMPARISON_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The downloads of one command. By default, all are waited for.
@@ -63,6 +66,33 @@ impl Downloads {
                 tracing::debug!(id = %entry.id, %reason, "not replayed");
                 self.given_up.insert(entry.id, download);
                 declined.get_or_insert(reason);
+                Ok(None)
+            }
+        }
+    }
+
+    /// An answer of any age, to compare a run with. The commit that waits for it has a time limit.
+    pub(super) async fn answer_to_compare(
+        &mut self,
+        entry: &Entry<'_>,
+    ) -> Result<Option<Reply>, EvalError> {
+        if self.given_up.contains_key(&entry.id) {
+            return Ok(None);
+        }
+        let too_slow = async {
+            loop {
+                sleep(COMPARISON_TIME).await;
+                if let Some(Delay::Download(download)) = entry.delay().await {
+                    return download;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = entry.get() => answer,
+            download = Box::pin(too_slow) => {
+                tracing::warn!("the cached files are not compared, because they arrive too slowly");
+                self.given_up.insert(entry.id, download);
                 Ok(None)
             }
         }

@@ -117,7 +117,7 @@ impl Answer {
         }
         for_replay.extend(parents_of_neighbors(&inputs, &printed, !changes.is_empty(), dirs));
         if code != 0 {
-            inputs.extend([Input::new(Kind::Machine, input::IGNORED_SIGNALS).now(dirs)]);
+            inputs.extend([input_of_failures().now(dirs)]);
             for_replay.extend(observed.if_failed);
             for_replay.extend(named_logs(&observed.logs, &printed, question));
         }
@@ -174,6 +174,11 @@ impl Answer {
         let Observed { doubt, always_runs, .. } = observed;
         Ok(Self { reply, inputs, for_replay, doubt, always_runs, unfit: None })
     }
+}
+
+/// The input that all failures have, and no pass.
+pub(crate) fn input_of_failures() -> Input {
+    Input::new(Kind::Machine, input::IGNORED_SIGNALS)
 }
 
 /// The stamps of the logs that the output refers to. A replay does not restore them, so they must

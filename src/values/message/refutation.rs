@@ -72,9 +72,9 @@ pub(crate) enum Finding {
     Reported = 3,
     /// New runs may be cached again, despite the refutations up to this time.
     Cleared = 4,
-    /// The failures in this state must not be used. Unlike the others, this says nothing about
-    /// other states of the same files: an early failure has few inputs, which many versions share.
-    Spurious = 5,
+    /// As `Outdated`, but it says nothing about other states of the same files. An early failure,
+    /// for example, has few inputs, which many versions of the sources share.
+    OutdatedAlone = 5,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,7 +124,7 @@ impl Refutation {
         let (label, rest) = rest.split_first_chunk()?;
         let (other, program) = rest.split_first_chunk()?;
         let (topic, state) = retraction.id.as_bytes().split_first_chunk()?;
-        let findings = [Outdated, Flaky, Reported, Cleared, Spurious];
+        let findings = [Outdated, Flaky, Reported, Cleared, OutdatedAlone];
         Some(Self {
             by: retraction.by,
             subject: Subject { topic: Topic(*topic), state: padded(state) },

@@ -168,6 +168,42 @@ fn a_failure_on_main_outweighs_a_members_pass_whatever_passes_later() {
 }
 
 #[test]
+fn a_failure_on_main_ends_a_members_pass_of_a_part_for_good() {
+    let (desk, runner) = (Machine::new(""), Machine::new("name = 'runner'"));
+    runner.join(&desk, &CI);
+    let [apart, merged] = ["sh suite.sh", "sh suite.sh 2>&1"].map(|line| ["sh", "-c", line]);
+    for machine in [&desk, &runner] {
+        fs::write(machine.path("project/source"), "first").expect("written");
+        assert!(machine.behaves("cat source").attempt(&["run", "-v"], &apart).is_cached());
+        fs::write(machine.path("project/source"), "next").expect("written");
+    }
+    assert!(desk.attempt(&["run", "-v"], &apart).is_cached());
+    assert_eq!(runner.behaves("exit 1").attempt(&["run"], &merged).code, 1);
+    wait_for("the failure", || desk.attempt(&["ran"], &apart).code == 1);
+    desk.ok(&["peers", "expel", "runner"]);
+    assert_eq!(desk.attempt(&["ran"], &apart).code, 1);
+}
+
+#[test]
+fn an_answer_outlives_the_member_that_first_wrote_its_list_of_inputs() {
+    let [desk, first] = office(["", "name = 'first'"]);
+    first.behaves("echo one").test(&[]);
+    desk.behaves("echo two").wait_for_hit(&TEST, "one\n");
+    assert!(desk.test(&["--fresh"]).is_cached());
+    desk.ok(&["peers", "expel", "first"]);
+    assert!(desk.test(&[]).is_hit());
+}
+
+#[test]
+fn a_refuted_pass_takes_its_tests_along() {
+    let machine = Machine::new("");
+    let [one, other] = ["one", "other"].map(|name| ["sh", "suite.sh", name]);
+    assert!(machine.behaves("true").attempt(&["run", "-v"], &one).is_cached());
+    assert_eq!(machine.behaves("exit 1").attempt(&["run", "--fresh", "--no-parts"], &one).code, 1);
+    assert_eq!(machine.attempt(&["run"], &other).code, 1);
+}
+
+#[test]
 fn an_early_failure_makes_only_one_version_flaky() {
     let machine = Machine::new("");
     assert_eq!(machine.behaves("exit 1").test(&[]).code, 1);

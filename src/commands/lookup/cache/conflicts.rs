@@ -13,8 +13,8 @@ use crate::commands::lookup::verdict::Verdict;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::Manifest;
-use crate::error::EvalError;
-use crate::id::ContentId;
+use crate::error::{EvalError, NotHeld};
+use crate::id::{ContentId, NodeId};
 use crate::memo::FLAKY;
 use crate::memo::entry::{self, Key};
 use crate::memo::refuted::{self, UsedPart};
@@ -32,10 +32,23 @@ const FAILED_ONCE: &str = "command-failed";
 /// What earlier runs say about a new one.
 #[derive(Default)]
 struct Earlier {
-    /// The answers and failures that it contradicts, with the ids of their entries.
-    contradicted: Vec<(State, ContentId)>,
+    contradicted: Vec<Contradicted>,
     /// Whether it has failed in this way before.
     is_repeated: bool,
+}
+
+/// An answer, or the marker of a failure, that a new run contradicts.
+#[derive(Clone, Copy)]
+struct Contradicted {
+    state: State,
+    id: ContentId,
+    producer: Option<NodeId>,
+}
+
+struct FoundVerdict {
+    state: State,
+    id: ContentId,
+    verdict: Verdict,
 }
 
 impl Cache<'_> {
@@ -77,6 +90,7 @@ impl Cache<'_> {
         let answer = reply.status.is_ok().then_some(self.entry(ANSWER_KIND, state)?.id);
         Ok(UsedPart {
             answer,
+            is_compiler: self.question.is_compiler(),
             subject,
             earlier: self.refuted.times_of(subject).collect(),
             replayed_from,
@@ -192,32 +206,78 @@ impl Cache<'_> {
 
     async fn compare(&mut self, states: &[State], reply: &Reply) -> Result<Earlier, EvalError> {
         let mut earlier = Earlier::default();
+        // A pass after a lookup can contradict only a failure, which has a marker.
+        let may_differ = self.is_verifying || !reply.status.is_ok();
+        let verdicts = if may_differ { self.verdicts_in(states).await? } else { Vec::new() };
         for &state in states {
-            // A lookup that was not skipped has tried the answer, which may be large. It is fetched
-            // only if it can differ: a recorded failure also has a marker.
-            let entry = self.entry(ANSWER_KIND, state)?;
-            if let Some(download) = self.downloads.given_up(entry.id) {
-                if download.status != reply.status {
-                    earlier.contradicted.push((state, entry.id));
-                }
-            } else if (self.is_verifying || !reply.status.is_ok())
-                && let Some(answer) = entry.get().await?
-            {
-                if answer.status == reply.status {
-                    self.differing_files.extend(Manifest::differing_files(&answer, reply));
-                } else if self.host.accepts_all(&Manifest::parts_of(&answer)).await? {
-                    // Otherwise it is out of use, and its producer is not to blame.
-                    earlier.contradicted.push((state, entry.id));
-                }
+            if may_differ {
+                earlier.contradicted.extend(self.compare_answer(state, &verdicts, reply).await?);
             }
             let marker = self.entry(FAILED_ONCE, state)?;
             match marker.get_unless_older(OPEN_FOR, false).await? {
                 Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
-                Some(_) => earlier.contradicted.push((state, marker.id)),
+                Some(_) => {
+                    let producer = self.host.producer_of(marker.id).await?;
+                    earlier.contradicted.push(Contradicted { state, id: marker.id, producer });
+                }
                 None => {}
             }
         }
         Ok(earlier)
+    }
+
+    /// The answer of a state, if it has another status. It may be large and the link slow, so its
+    /// verdict or its record is used where possible.
+    async fn compare_answer(
+        &mut self,
+        state: State,
+        verdicts: &[FoundVerdict],
+        reply: &Reply,
+    ) -> Result<Option<Contradicted>, EvalError> {
+        let entry = self.entry(ANSWER_KIND, state)?;
+        let id = entry.id;
+        let (witness, parts) = match verdicts.iter().find(|it| it.verdict.output == id) {
+            Some(it) if Status::Exit(it.verdict.status) != reply.status => {
+                (it.id, it.verdict.parts.clone())
+            }
+            Some(_) if !self.question.compares_files => return Ok(None),
+            _ => match self.downloads.answer_to_compare(&entry).await? {
+                Some(answer) if answer.status != reply.status => (id, Manifest::parts_of(&answer)),
+                Some(answer) => {
+                    self.differing_files.extend(Manifest::differing_files(&answer, reply));
+                    return Ok(None);
+                }
+                None => {
+                    let other = self.downloads.given_up(id).filter(|it| it.status != reply.status);
+                    return Ok(other.map(|it| Contradicted {
+                        state,
+                        id,
+                        producer: Some(it.producer),
+                    }));
+                }
+            },
+        };
+        // With a foreign part it is out of use, and its producer is not to blame.
+        if !self.host.accepts_all(&parts).await? {
+            return Ok(None);
+        }
+        Ok(Some(Contradicted { state, id, producer: self.host.producer_of(witness).await? }))
+    }
+
+    async fn verdicts_in(&self, states: &[State]) -> Result<Vec<FoundVerdict>, EvalError> {
+        let mut found = Vec::new();
+        if self.question.is_compiler() {
+            return Ok(found);
+        }
+        for &state in states {
+            let [exact, _] = self.verdicts(state)?;
+            if let Some(verdict) = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>)
+                && self.host.why_missing(verdict.output).await? != Some(NotHeld::Retracted)
+            {
+                found.push(FoundVerdict { state, id: exact.id, verdict });
+            }
+        }
+        Ok(found)
     }
 
     /// Tells the fleet of a contradiction. Returns whether the command is flaky.
@@ -228,7 +288,8 @@ impl Cache<'_> {
         earlier: &Earlier,
         reply: &Reply,
     ) -> Result<bool, EvalError> {
-        let Some(&(first, other)) = earlier.contradicted.first() else {
+        let Some(&Contradicted { state: first, producer, .. }) = earlier.contradicted.first()
+        else {
             return Ok(self.is_flaky());
         };
         // A repetition would put off the way back. Another node's refutation is not enough, since
@@ -240,11 +301,11 @@ impl Cache<'_> {
         let (topic, is_shared) = (self.topic()?, self.host.scope_of_questions().is_none());
         // The inputs of the pass are flaky, and not all versions that share those of a failure.
         let passed = if reply.status.is_ok() { own } else { &[] };
-        let finding = if passed.is_empty() { Finding::Flaky } else { Finding::Spurious };
+        let finding = if passed.is_empty() { Finding::Flaky } else { Finding::OutdatedAlone };
         let reported = Subject::in_state(topic, passed.first().unwrap_or(&first).digest);
         let mut subjects = self.contradicted_verdicts(states, reply, finding).await?;
         subjects.extend(self.subjects(passed)?.into_iter().map(|it| (it, Finding::Flaky)));
-        for (state, id) in &earlier.contradicted {
+        for Contradicted { state, id, .. } in &earlier.contradicted {
             subjects.push((Subject::in_state(topic, state.digest), finding));
             subjects.push((Subject::of_answer(*id), Finding::Outdated));
         }
@@ -253,10 +314,7 @@ impl Cache<'_> {
             findings.subjects.retain(|(subject, _)| *subject != reported);
             findings.subjects.push((reported, Finding::Reported));
             findings.program = self.title().name;
-            findings.other = match self.downloads.given_up(other) {
-                Some(download) => download.producer,
-                None => self.host.producer_of(other).await?.unwrap_or(me),
-            };
+            findings.other = producer.unwrap_or(me);
         }
         let is_signed = self.refute(states, findings).await?;
         let report = if is_shared && is_signed {
@@ -273,7 +331,9 @@ impl Cache<'_> {
     /// Ends the passes after a failure that need not be the command's fault: it may act on its kind
     /// of terminal, or something may have disturbed it. That costs one more run.
     async fn outdate_passes(&mut self, states: &[State], reply: &Reply) -> Result<(), EvalError> {
-        let subjects = self.contradicted_verdicts(states, reply, Finding::Outdated).await?;
+        let mut subjects = self.contradicted_verdicts(states, reply, Finding::Outdated).await?;
+        let unseen = self.states_of_unseen_passes(states).await?;
+        subjects.extend(self.subjects(&unseen)?.into_iter().map(|it| (it, Finding::OutdatedAlone)));
         if !subjects.is_empty() {
             let other = self.host.id().await?;
             self.refute(states, Findings { subjects, other, program: String::new() }).await?;
@@ -281,7 +341,18 @@ impl Cache<'_> {
         Ok(())
     }
 
-    /// The states whose verdicts say the opposite, and the answers of these.
+    /// A node with a label cannot see the passes of other members, who accept its failure. These
+    /// are the states under which they may have one.
+    async fn states_of_unseen_passes(&self, states: &[State]) -> Result<Vec<State>, EvalError> {
+        let labels = self.host.call_if_known(calls::usable_labels()).await?.unwrap_or_default();
+        if self.question.is_compiler() || !matches!(labels[..], [Some(_)]) {
+            return Ok(Vec::new());
+        }
+        let is_of_pass = |it: &&State| it.scope == Scope::Shared && !it.is_of_failure;
+        Ok(states.iter().filter(is_of_pass).copied().chain(self.unlisted).collect())
+    }
+
+    /// The states whose verdicts say the opposite, with the answers and the tests of these.
     async fn contradicted_verdicts(
         &self,
         states: &[State],
@@ -289,15 +360,14 @@ impl Cache<'_> {
         finding: Finding,
     ) -> Result<Vec<(Subject, Finding)>, EvalError> {
         let mut subjects = Vec::new();
-        if self.question.is_compiler() {
-            return Ok(subjects);
-        }
-        for state in states {
-            let [exact, _] = self.verdicts(*state)?;
-            let verdict = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>);
-            if let Some(verdict) = verdict.filter(|it| (it.status == 0) != reply.status.is_ok()) {
+        for FoundVerdict { state, verdict, .. } in self.verdicts_in(states).await? {
+            if (verdict.status == 0) != reply.status.is_ok() {
                 subjects.push((Subject::in_state(self.topic()?, state.digest), finding));
                 subjects.push((Subject::of_answer(verdict.output), Finding::Outdated));
+                // The test that has failed here may be another part there, as its binary differs.
+                let tests =
+                    verdict.parts.iter().filter(|it| !it.is_compiler && verdict.status == 0);
+                subjects.extend(tests.map(|part| (part.subject, Finding::Outdated)));
             }
         }
         Ok(subjects)
