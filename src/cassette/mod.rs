@@ -39,8 +39,8 @@ mod question_state;
 mod reader;
 mod recently_used;
 mod recorder;
-#[cfg(feature = "cli")]
 pub(crate) mod refutations;
+#[cfg(feature = "cli")]
 mod repair;
 mod reply_cache;
 mod retraction_set;

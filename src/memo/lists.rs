@@ -5,12 +5,11 @@
 //! fingerprints the inputs of each, newest first, and looks for an entry under those fingerprints.
 //!
 //! An *index* names the lists of a key. Nodes with a label have one of their own: they cannot read
-//! that of the others, and would replace it.
+//! that of the others, and would replace it. So have failures, which later passes must not displace.
 //!
 //! Invariant: lists are only hints. A lost, outdated or forged one can hide an entry, but leads to
 //! none for other inputs. So concurrent writers need no lock, and `accept` does not apply to them.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -41,6 +40,12 @@ pub(crate) struct Summary {
     pub(crate) failed_at: Option<u64>,
 }
 
+#[derive(Clone, Copy)]
+struct IndexName {
+    label: Option<Label>,
+    of_failures: bool,
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct Index {
     summaries: Vec<Summary>,
@@ -59,15 +64,23 @@ impl Lists {
         Self { host: host.for_hints(), key }
     }
 
-    /// Describes the lists of each index. The newest index comes first, and in it the newest list.
-    pub(crate) async fn summaries(&self) -> Result<Vec<Vec<Summary>>, EvalError> {
+    /// Describes the lists of each index, newest first. The indexes of failures come last.
+    pub(crate) async fn summaries(
+        &self,
+        with_failures: bool,
+    ) -> Result<Vec<Vec<Summary>>, EvalError> {
+        let labels = self.labels().await?;
         let mut indexes = Vec::new();
-        for (position, label) in self.labels().await?.into_iter().enumerate() {
-            // Most keys have no index of another label, which must not cost a round trip.
-            indexes.push(self.index(label, position > 0).await?);
+        for of_failures in [false].into_iter().chain(with_failures.then_some(true)) {
+            for &label in &labels {
+                // Most keys have only the first index. The others must not cost a round trip.
+                let is_announced = !indexes.is_empty();
+                indexes.push(
+                    self.index(IndexName { label, of_failures }, is_announced).await?.summaries,
+                );
+            }
         }
-        indexes.sort_by_key(|index| Reverse(index.written_at));
-        Ok(indexes.into_iter().map(|index| index.summaries).collect())
+        Ok(indexes)
     }
 
     /// The labels that have an index, first that which this node writes.
@@ -75,17 +88,18 @@ impl Lists {
         Ok(self.host.call_if_known(calls::usable_labels()).await?.unwrap_or_else(|| vec![None]))
     }
 
-    async fn index(&self, label: Option<Label>, is_announced: bool) -> Result<Index, EvalError> {
-        let request = self.index_entry(label)?.request;
+    async fn index(&self, name: IndexName, is_announced: bool) -> Result<Index, EvalError> {
+        let request = self.index_entry(name)?.request;
         match self.host.lookup_on_terms(request, Terms { is_announced, ..Terms::default() }).await {
             Err(EvalError::NotHeld { .. }) => Ok(Index::default()),
             found => Ok(decode(&found?.reply).unwrap_or_default()),
         }
     }
 
-    fn index_entry(&self, label: Option<Label>) -> Result<Entry<'_>, EvalError> {
-        let of_label = |it: Label| Key::new("index").and(self.key).with(it.as_bytes()).finish();
-        self.host.entry(INDEX_KIND, label.map_or(self.key, of_label))
+    fn index_entry(&self, name: IndexName) -> Result<Entry<'_>, EvalError> {
+        let key = Key::new("index").and(self.key).with([u8::from(name.of_failures)]);
+        let label = name.label.as_ref().map_or(&[][..], |label| label.as_bytes());
+        self.host.entry(INDEX_KIND, key.with(label).finish())
     }
 
     /// The list with this hash, unless it is lost.
@@ -113,19 +127,20 @@ impl Lists {
             entry.put(encoded).await?;
         }
         let label = self.labels().await?.first().copied().flatten();
-        let mut summaries = self.index(label, false).await?.summaries;
+        let name = IndexName { label, of_failures: has_failed };
+        let mut summaries = self.index(name, false).await?.summaries;
         let is_same = |other: &Summary| other.list == list && other.witnesses == witnesses;
         let now = crate::node::unix_micros();
         if has_failed
             || !summaries.first().is_some_and(is_same)
-            || !own.index(label, false).await?.summaries.iter().any(is_same)
+            || !own.index(name, false).await?.summaries.iter().any(is_same)
         {
             summaries.retain(|other| !is_same(other));
             summaries.truncate(MAX_LISTS - 1);
             summaries
                 .insert(0, Summary { list, witnesses, took, failed_at: has_failed.then_some(now) });
             let index = Index { summaries, written_at: now };
-            self.index_entry(label)?.put(encode(&index)).await?;
+            self.index_entry(name)?.put(encode(&index)).await?;
         }
         Ok(list)
     }

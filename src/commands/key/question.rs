@@ -213,7 +213,7 @@ impl Question {
             streams,
             timeout,
             turns: TurnOptions::default(),
-            compares_files: false,
+            compares_files: self.compares_files,
             embedding,
             part,
         }

@@ -152,7 +152,7 @@ impl<'a> Cache<'a> {
         self.untried.extend(first);
         let in_folder = self.question.part.is_none().then_some(Scope::Folder);
         for scope in [Scope::Shared].into_iter().chain(in_folder) {
-            for mut summaries in self.lists(scope).summaries().await? {
+            for mut summaries in self.lists(scope).summaries(!self.question.is_compiler()).await? {
                 let dirs = &self.question.dirs;
                 let exists = |name: &Vec<u8>| dirs.path(name).symlink_metadata().is_ok();
                 summaries.retain(|summary| summary.witnesses.iter().all(exists));
@@ -250,12 +250,15 @@ impl<'a> Cache<'a> {
         let mut all_inputs = inputs.clone();
         all_inputs.extend(for_replay);
         let took = reply.facts.duration;
+        let has_failed = !reply.status.is_ok();
         // The exit status holds in every checkout, even if the files are valid only in this one.
         let is_part = self.question.part.is_some();
         let is_same = doubt.is_some() || is_part || all_inputs.len() == inputs.len();
-        let of_verdict =
-            if is_same { None } else { Some(self.add(Scope::Shared, &inputs, took, false).await?) };
-        let has_failed = !reply.status.is_ok();
+        let of_verdict = if is_same {
+            None
+        } else {
+            Some(self.add(Scope::Shared, &inputs, took, has_failed).await?)
+        };
         let (state, list) = self.add(scope_of(needs_folder), &all_inputs, took, has_failed).await?;
 
         if has_failed && doubt.is_none() {

@@ -288,8 +288,13 @@ fn a_pass_is_not_replayed_where_the_command_failed_while_its_holder_was_away() {
     });
     laptop.stop();
     assert_eq!(founder.test(&[]).code, 1);
+    // Still on its own, it passes on a version with other inputs.
+    fs::write(laptop.path("project/test.sh"), "test ! -e other").expect("written");
+    assert!(laptop.test(&[]).is_cached());
+    laptop.behaves("true").stop();
     laptop.start(&[&founder]);
     founder.wait_for_peers(1);
+    assert!(!laptop.is_green(&[]));
     assert!(!founder.is_green(&[]));
     assert_eq!(founder.test(&[]).code, 1);
     laptop.wait_for_flaky(1);
