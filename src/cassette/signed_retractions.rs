@@ -158,6 +158,12 @@ impl Cassette {
         (self.describe(retractions.into_iter()), store.save())
     }
 
+    /// Writes the retractions that a full disk has refused.
+    #[cfg(feature = "net")]
+    pub(crate) fn save_retractions(&self) -> io::Result<()> {
+        self.inner.retractions.save()
+    }
+
     /// Stores those of a peer's retractions that are new and authorized.
     pub(crate) fn accept_retractions(
         &self,

@@ -234,6 +234,10 @@ async fn steps(
     }
 
     // 4. Commit, or abandon.
+    let is_unwritable =
+        matches!(cache.declined, Some(Unreplayable::Unwritable(_))) || parts.was_unwritable();
+    let answer =
+        if is_unwritable && !status.success() { Err(Unrecordable::Unwritable) } else { answer };
     let kept = timeout(RECORD_TIMEOUT, Box::pin(commit(cache, &history, answer, status))).await;
     let kept = kept.unwrap_or_else(|_| Err(Unrecordable::silent_node()));
     if let Some((_, claim)) = turn {

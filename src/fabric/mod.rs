@@ -78,7 +78,9 @@ use self::extension::PrivateOutput;
 pub(crate) use self::extension::{ExtendedEffects, ExtendedInput, Outputs, PeerConnection};
 use self::flight::ask::AskFailure;
 #[cfg(feature = "node")]
-pub(crate) use self::flight::delay::{Delay, Download};
+pub(crate) use self::flight::delay::Delay;
+#[cfg(all(unix, feature = "cli"))]
+pub(crate) use self::flight::delay::Download;
 use self::flight::followers::Followers;
 use self::flight::lease::owner::GrantedLease;
 use self::flight::observations::Observations;

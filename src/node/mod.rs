@@ -90,6 +90,7 @@ pub use self::records::PayloadStream;
 pub(crate) use self::task::{Pending, spawn, spawn_blocking};
 pub(crate) use self::tool_calls::{CostlyCallGuard, CostlyCalls};
 pub(crate) use crate::cassette::Selection;
+#[cfg(feature = "cli")]
 pub(crate) use crate::cassette::refutations;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::error::EvalError;

@@ -22,7 +22,7 @@ export interface Options {
   maxAge?: number;
   /** Tools share answers only within one scope. */
   scope?: string;
-  /** Whose answers to use: `own`, `members`, or node ids separated by commas. */
+  /** Whose answers to use: `own`, `members`, or `label:NAME` and node ids separated by commas. */
   accept?: string;
   /** Reads files at each lookup, even if their size and times are unchanged. */
   strict?: boolean;

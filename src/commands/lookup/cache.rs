@@ -36,7 +36,7 @@ use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
 use crate::node::trust::Producer;
 use crate::record::{Evaluated, Record, Root, RootKind, Trace};
-use crate::reply::Reply;
+use crate::reply::{Reply, Status};
 
 /// The kind of the records of answers.
 const ANSWER_KIND: &str = "command";
@@ -254,20 +254,28 @@ impl<'a> Cache<'a> {
         // The exit status holds in every checkout, even if the files are valid only in this one.
         let is_part = self.question.part.is_some();
         let is_same = doubt.is_some() || is_part || all_inputs.len() == inputs.len();
-        let of_verdict = if is_same {
-            None
-        } else {
-            Some(self.add(Scope::Shared, &inputs, took, has_failed).await?)
+        let add_lists = async {
+            let of_verdict = if is_same {
+                None
+            } else {
+                Some(self.add(Scope::Shared, &inputs, took, has_failed).await?)
+            };
+            Ok::<_, Unrecordable>((
+                of_verdict,
+                self.add(scope_of(needs_folder), &all_inputs, took, has_failed).await?,
+            ))
         };
-        let (state, list) = self.add(scope_of(needs_folder), &all_inputs, took, has_failed).await?;
-
+        let (of_verdict, (state, list)) = match (add_lists.await, reply.status) {
+            (Ok(added), _) => added,
+            // A refutation needs no space on the disk.
+            (Err(reason), Status::Exit(code)) if doubt.is_none() => {
+                self.note_unrecorded(code, &reason, Some(&inputs)).await?;
+                return Err(reason);
+            }
+            (Err(reason), _) => return Err(reason),
+        };
         if has_failed && doubt.is_none() {
-            // A pass that has read the same files would be here, even if no index has its list.
-            let only_failures = input_of_failures();
-            let read = inputs.iter().filter(|(input, _)| **input != only_failures);
-            let digest = state_of(self.key(Scope::Shared), read.map(|(input, it)| (input, *it)));
-            let of_pass = State { scope: Scope::Shared, digest, is_of_failure: false };
-            self.unlisted = Some(of_pass).filter(|it| !self.states.contains(it));
+            self.note_unlisted(&inputs);
         }
         let own: Vec<_> = of_verdict.map(|(state, _)| state).into_iter().chain([state]).collect();
         let admitted = self.admit(&own, doubt.is_some(), &reply).await;
@@ -306,6 +314,15 @@ impl<'a> Cache<'a> {
             self.used = Some(Used { id: entry.id, reply, list, inputs: all_inputs });
         }
         Ok(list)
+    }
+
+    /// Finds the state of a pass that has read the same as a failure. No index may have its list.
+    fn note_unlisted(&mut self, inputs: &Inputs) {
+        let only_failures = input_of_failures();
+        let read = inputs.iter().filter(|(input, _)| **input != only_failures);
+        let digest = state_of(self.key(Scope::Shared), read.map(|(input, it)| (input, *it)));
+        let of_pass = State { scope: Scope::Shared, digest, is_of_failure: false };
+        self.unlisted = Some(of_pass).filter(|it| !self.states.contains(it));
     }
 
     /// Fetches the record of the newest answer, if that is on another node.

@@ -126,7 +126,7 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
             let reply = entry.get_fresh().await?;
             let Some(verdict) = reply.as_ref().and_then(decode::<Verdict>) else { continue };
             if host.why_missing(verdict.output).await? == Some(NotHeld::Retracted)
-                || !cache.holds(verdict.status == 0, &verdict.parts).await?
+                || !cache.holds(is_exact && verdict.status == 0, &verdict.parts).await?
             {
                 continue;
             }

@@ -77,6 +77,13 @@ pub(crate) struct Tally {
     pub(super) has_flaky: bool,
 }
 
+impl Tally {
+    /// Whether the files of a part could not be restored. Failures then refute nothing.
+    pub(super) fn was_unwritable(&self) -> bool {
+        self.declined.iter().any(|(_, why)| matches!(why, Unreplayable::Unwritable(_)))
+    }
+}
+
 /// Receives the events of a command that may have parts.
 pub(super) struct Parts<'a, 'w> {
     question: &'a Question,
@@ -288,6 +295,9 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.on_untracked(Untracked::Signal);
         }
         let question = Arc::clone(running.question());
+        if end.code != Some(0) && self.tally.was_unwritable() {
+            return self.store.decline(question.line(), Unrecordable::Unwritable);
+        }
         // A failed check is noted, so that a later success is known to be luck. Other failures
         // only refute answers.
         let is_unwanted = end.code != Some(0) && !question.is_check;

@@ -73,6 +73,8 @@ pub(crate) enum Unrecordable {
     FirstFailure,
     /// It has had different results with identical inputs.
     Flaky,
+    /// It failed where a replay could not write its files either, as on a full disk.
+    Unwritable,
     /// One of its parts is flaky, so its own result may be luck.
     FlakyPart,
     /// The node could not record it.
@@ -113,6 +115,7 @@ impl Unrecordable {
             self,
             Self::Signal
                 | Self::TimedOut
+                | Self::Unwritable
                 | Self::Untracked(Descriptor | OutputFailed | StandardInput)
         )
     }
@@ -186,6 +189,7 @@ impl fmt::Display for Unrecordable {
             Self::FirstFailure => {
                 write!(f, "a failure is cached only after it has happened twice in the same way")
             }
+            Self::Unwritable => write!(f, "it failed where its files cannot be written"),
             Self::FlakyPart => write!(f, "one of its parts is flaky; see `evalmesh flaky`"),
             Self::Flaky => write!(f, "it ended differently before, with the same files"),
             Self::Node(reason) => write!(f, "{reason}"),

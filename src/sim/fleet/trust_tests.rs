@@ -20,6 +20,7 @@ use crate::node::control::calls;
 use crate::node::refutations::Findings;
 use crate::record::Record;
 use crate::sim::{NodeIndex, Rng};
+use crate::tools::{Call, Tool, ToolError};
 
 /// The founder.
 const KEEPER: NodeIndex = 0;
@@ -98,7 +99,11 @@ struct Play<'a> {
     refuted: Vec<(NodeIndex, u8)>,
 }
 
-impl Play<'_> {
+impl<'a> Play<'a> {
+    fn new(fleet: &'a Fleet, bug: Option<Planted>) -> Self {
+        Self { fleet, rng: Rng::new(fleet.seed()), bug, of_runner: [None; 2], refuted: Vec::new() }
+    }
+
     async fn on<T: 'static>(
         &self,
         node: NodeIndex,
@@ -275,15 +280,42 @@ fn play(seeds: u64, bug: Option<Planted>) -> Result<(), Failure> {
         builder.keeps = keeps(node);
         builder
     });
-    test.repeat_every(64).try_run(async |fleet| {
-        let rng = Rng::new(fleet.seed());
-        Play { fleet: &fleet, rng, bug, of_runner: [None; 2], refuted: Vec::new() }.play().await;
-    })
+    test.repeat_every(64).try_run(async |fleet| Play::new(&fleet, bug).play().await)
 }
 
 #[test]
 fn labels_and_refutations_hold_under_faults() {
     play(40, None).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+#[test]
+fn the_inner_answers_of_a_tool_are_checked_with_its_label() {
+    fn inner(host: &Host, gives: u32) -> Tool<(), u32, ToolError> {
+        host.tool("inner", 1, move |_: Call, (): ()| async move { Ok(gives) }).observed().key(&())
+    }
+    async fn outer(host: Host, accept: &str) -> u32 {
+        let inner = inner(&host, 1);
+        let ask = move |call: Call, (): ()| {
+            let inner = inner.clone();
+            async move { Ok::<_, ToolError>(call.ask(&inner, &()).await?.value) }
+        };
+        let outer = host.tool("outer", 1, ask).observed().key(&());
+        outer.accept(accept.parse().unwrap()).call(&()).await.unwrap().value
+    }
+    fleet(NODES).seeds(2).run(async |fleet| {
+        let play = Play::new(&fleet, None);
+        play.give_labels().await;
+        play.on(RUNNER, async |host| outer(host, "members").await).await;
+        let replace = async |host: Host| {
+            inner(&host, 2).accept("own".parse().unwrap()).call(&()).await.unwrap().value
+        };
+        fleet.sleep(Duration::from_secs(5)).await;
+        assert_eq!(play.on(ROGUE, replace).await, 2);
+        assert!(play.on(KEEPER, async |host| inner(&host, 3).call(&()).await.is_ok()).await);
+        fleet.sleep(Duration::from_secs(5)).await;
+        assert_eq!(play.on(KEEPER, async |host| outer(host, "label:ci").await).await, 1);
+        assert_eq!(fleet.evaluations("outer"), 1);
+    });
 }
 
 #[test]

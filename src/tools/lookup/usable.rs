@@ -9,7 +9,7 @@ use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest};
 use crate::reply::Reply;
-use crate::request::{Class, Terms};
+use crate::request::{Accept, Class, Terms};
 use crate::tools::Tool;
 use crate::tools::nested::{UsedAnswer, UsedAnswers};
 
@@ -109,16 +109,22 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         now: u64,
         may_run: bool,
     ) -> Result<Verdict, EvalError> {
-        let (mut pending, mut seen) = (vec![UsedAnswers::of(reply)], BTreeSet::new());
-        while let Some(used) = pending.pop() {
+        let (mut pending, mut seen) =
+            (vec![(UsedAnswers::of(reply), self.host.accepted())], BTreeSet::new());
+        while let Some((used, of_caller)) = pending.pop() {
             let Some(used) = used.filter(|used| !(used.is_uncheckable && may_run)) else {
                 return Ok(Verdict::Uncheckable);
             };
             let lists: Vec<_> = used.answers.iter().flat_map(UsedAnswer::lists).collect();
-            let answers = lists.into_iter().chain(used.answers);
+            // As in a run, a call without an `accept` has its caller's restriction.
+            let of_caller = of_caller.filter(|accept| *accept != Accept::Members);
+            let inherit =
+                |it: UsedAnswer| UsedAnswer { accept: it.accept.or(of_caller.clone()), ..it };
+            let answers = lists.into_iter().chain(used.answers).map(inherit);
             for answer in answers.filter(|answer| seen.insert(answer.clone())) {
+                let accept = answer.accept.clone();
                 match self.same_answer(answer, now).await? {
-                    Some(reply) => pending.push(UsedAnswers::of(&reply)),
+                    Some(reply) => pending.push((UsedAnswers::of(&reply), accept)),
                     None => return Ok(Verdict::Outdated),
                 }
             }

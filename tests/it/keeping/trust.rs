@@ -203,6 +203,54 @@ fn a_refuted_pass_takes_its_tests_along() {
     assert_eq!(machine.attempt(&["run"], &other).code, 1);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_node_whose_disk_is_full_refutes_and_saves_that_later() {
+    let machine = Machine::new("");
+    // A limit on the size of files stands for a full disk, if its signal is ignored.
+    let mut start = crate::support::command("sh");
+    start.args(["-c", "trap '' XFSZ; exec \"$0\" invite", env!("CARGO_BIN_EXE_evalmesh")]);
+    assert!(start.env("EVALMESH_DATA", machine.path("data")).output().is_ok());
+    let limit = |bytes: &str| {
+        let mut prlimit = crate::support::command("prlimit");
+        prlimit.args([format!("--pid={}", machine.status()["pid"]), format!("--fsize={bytes}:")]);
+        assert!(prlimit.status().expect("prlimit runs").success());
+    };
+    assert!(machine.behaves("true").test(&[]).is_cached());
+    limit("0");
+    assert_eq!(machine.behaves("exit 1").test(&["--fresh"]).code, 1);
+    limit("unlimited");
+    machine.wait_for_flaky(1);
+    let is_saved = |path: &PathBuf| {
+        path.ends_with("retractions") && path.metadata().is_ok_and(|it| it.len() > 100)
+    };
+    wait_for("the file", || files(machine.path("data")).iter().any(is_saved));
+    machine.stop();
+    assert!(!machine.is_green(&[]));
+}
+
+#[test]
+fn an_early_failure_on_main_holds_on_any_streams_until_a_run_passes() {
+    let (desk, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&desk, &CI);
+    assert!(desk.behaves("test ! -e source").test(&[]).is_cached());
+    let mut run = runner.behaves("exit 1").home.command(&["run", "sh", "test.sh"]);
+    let log = fs::File::create(runner.path("log")).expect("a file");
+    run.stdout(log.try_clone().expect("a copy")).stderr(log).current_dir(runner.path("project"));
+    assert_eq!(run.status().expect("it runs").code(), Some(1));
+    wait_for("the failure", || !desk.is_green(&[]));
+    assert!(desk.test(&[]).is_cached() && desk.test(&[]).is_hit());
+}
+
+#[test]
+fn a_cached_failure_is_not_replayed_once_main_has_passed() {
+    let (desk, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&desk, &CI);
+    desk.behaves("exit 1").test(&[]);
+    assert!(desk.test(&[]).is_cached() && runner.behaves("true").test(&[]).is_cached());
+    wait_for("a run", || desk.behaves("true").test(&[]).code == 0);
+}
+
 #[test]
 fn an_early_failure_makes_only_one_version_flaky() {
     let machine = Machine::new("");

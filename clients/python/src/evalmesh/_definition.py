@@ -42,7 +42,7 @@ class Options(TypedDict, total=False):
     scope: str
     """Tools share answers only within one scope."""
     accept: str
-    """Whose answers to use: "own", "members", or node ids separated by commas."""
+    """Whose answers to use: "own", "members", or "label:NAME" and node ids separated by commas."""
     strict: bool
     """Reads files at each lookup, even if their size and times are unchanged."""
     dir: str | os.PathLike[str]

@@ -16,7 +16,7 @@ use crate::commands::record::answer::Manifest;
 use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, NodeId};
 use crate::memo::FLAKY;
-use crate::memo::entry::{self, Key};
+use crate::memo::entry::{self, Entry, Key};
 use crate::memo::refuted::{self, UsedPart};
 use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
@@ -28,6 +28,10 @@ use crate::reply::{Reply, Status};
 /// The kind of the marker for a command's first failure in a state. Like a refutation, it stands
 /// in the way for a limited time.
 const FAILED_ONCE: &str = "command-failed";
+
+/// The kind of the entry that says whether a failure is the last word on its state, on any kind of
+/// terminal. Only a run that has seen it, and has passed, changes that.
+const FAILED_LAST: &str = "command-failed-last";
 
 /// What earlier runs say about a new one.
 #[derive(Default)]
@@ -55,6 +59,7 @@ impl Cache<'_> {
     /// Finds the refutations that apply to the inputs as they are. One of any state applies to the
     /// whole lookup, since its signer may not have known all lists.
     pub(super) async fn load_refutations(&mut self) -> Result<(), EvalError> {
+        self.declined.take_if(|reason| *reason == Unreplayable::Failed);
         self.refuted = self.host.refuted(vec![self.topic()?]).await?;
         if !self.refuted.is_empty() {
             let untried = self.untried.clone();
@@ -112,10 +117,10 @@ impl Cache<'_> {
             return Ok(false);
         }
         if has_passed && self.has_failed().await? {
-            self.declined.get_or_insert(Unreplayable::Failed);
-            return Ok(false);
+            self.declined = Some(Unreplayable::Failed);
         }
-        Ok(true)
+        // Then the failure is not replayed either. A run refutes one of the two.
+        Ok(self.declined != Some(Unreplayable::Failed))
     }
 
     /// Whether a run has failed on the inputs as they are. It has not refuted a pass that was out
@@ -124,12 +129,27 @@ impl Cache<'_> {
         for (list, failed_at) in self.failed.clone() {
             if Duration::from_micros(self.host.now().saturating_sub(failed_at)) < OPEN_FOR
                 && let Some((state, _)) = self.state_of_list(list).await?
-                && self.entry(FAILED_ONCE, state)?.get_unless_older(OPEN_FOR, true).await?.is_some()
+                && self.has_failed_last(state).await?
             {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    async fn has_failed_last(&self, state: State) -> Result<bool, EvalError> {
+        let found = self.failed_last(state)?.get_unless_older(OPEN_FOR, true).await?;
+        Ok(matches!(found.as_ref().and_then(entry::decode::<(bool, u64)>), Some((true, _))))
+    }
+
+    async fn set_failed_last(&self, state: State, has_failed: bool) -> Result<(), EvalError> {
+        // The time makes each value a new one, which peers then fetch.
+        self.failed_last(state)?.put_as_latest(entry::encode(&(has_failed, self.host.now()))).await
+    }
+
+    fn failed_last(&self, state: State) -> Result<Entry<'_>, EvalError> {
+        let key = Key::new("failed").and(self.refuted.renew(state.digest));
+        self.host.entry(FAILED_LAST, key.and(self.question.variables.digest()).finish())
     }
 
     /// Succeeds if a run's reply may be recorded. `own` has the states of its verdict and answer.
@@ -149,11 +169,17 @@ impl Cache<'_> {
             return Err(Unrecordable::Flaky);
         }
         if reply.status.is_ok() {
+            for &state in states.iter().filter(|state| state.is_of_failure) {
+                if self.has_failed_last(state).await? {
+                    self.set_failed_last(state, false).await?;
+                }
+            }
             return Ok(());
         }
         self.outdate_passes(&states, reply).await?;
         if let Some(state) = own.last() {
             self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
+            self.set_failed_last(*state, true).await?;
         }
         if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
     }

@@ -103,6 +103,12 @@ impl Node {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 let work = async {
+                    let cassette = node.cassette().clone();
+                    if let Err(error) =
+                        node.run_blocking(move || Ok(cassette.save_retractions())).await?
+                    {
+                        debug!(%error, "retractions are still not saved");
+                    }
                     if !node.machines().await?.is_empty() {
                         node.publish_due_notes().await?;
                     }
