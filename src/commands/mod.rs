@@ -367,6 +367,8 @@ pub(crate) async fn forget(
         return Ok(Forgotten::Refutation { is_cleared: !cache.is_flaky() });
     }
     for id in parts.iter().filter_map(|part| part.answer).collect::<BTreeSet<_>>() {
+        // This fetches it. A hit of the whole has not, and only what is here can be retracted.
+        host.producer_of(id).await?;
         host.forget(crate::node::Forget::Answer(id)).await?;
     }
     let answers = cache.retract(cache.states.iter().copied()).await?;

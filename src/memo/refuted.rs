@@ -33,7 +33,8 @@ pub(crate) struct UsedPart {
     pub(crate) subject: Subject,
     /// The times of the subject's refutations that came before this run of it.
     pub(crate) earlier: Vec<u64>,
-    /// `None` if it ran within the command.
+    /// These two are `None` if it ran within the command.
+    pub(crate) made_at: Option<u64>,
     pub(crate) replayed_from: Option<Producer>,
 }
 
@@ -93,11 +94,6 @@ impl Refuted {
     /// Those that keep a new run from being cached.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Disagreement> {
         self.0.iter().filter(|it| it.is_open)
-    }
-
-    /// Whether any has kept runs from being cached, now or earlier.
-    pub(crate) fn was_flaky(&self) -> bool {
-        self.0.iter().any(|it| matches!(it.finding, Finding::Flaky | Finding::Reported))
     }
 
     pub(crate) fn times_of(&self, subject: Subject) -> impl Iterator<Item = u64> {

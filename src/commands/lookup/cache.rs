@@ -34,7 +34,6 @@ use crate::memo::lists::Lists;
 use crate::memo::refuted::{Refuted, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
-use crate::node::trust::Producer;
 use crate::record::{Evaluated, Record, Root, RootKind, Trace};
 use crate::reply::{Reply, Status};
 
@@ -66,8 +65,25 @@ type Fingerprints = HashMap<Input, Digest, foldhash::fast::RandomState>;
 pub(crate) struct State {
     pub(crate) scope: Scope,
     digest: Digest,
-    /// Whether the list is that of a failure.
-    is_of_failure: bool,
+    /// Only for the list of a failure: the digest of a pass that has read the same.
+    read: Option<Digest>,
+}
+
+impl State {
+    fn new<'a>(
+        scope: Scope,
+        key: Digest,
+        inputs: impl Iterator<Item = (&'a Input, Digest)> + Clone,
+    ) -> Self {
+        let only_failures = input_of_failures();
+        let is_of_failure = inputs.clone().any(|(input, _)| *input == only_failures);
+        let read = inputs.clone().filter(|(input, _)| **input != only_failures);
+        Self {
+            scope,
+            digest: state_of(key, inputs),
+            read: is_of_failure.then(|| state_of(key, read)),
+        }
+    }
 }
 
 /// The recorded answer that an embedded command or a part has replayed or committed.
@@ -90,8 +106,6 @@ pub(crate) struct Cache<'a> {
     failed: Vec<(ListId, u64)>,
     /// The states that it has found so far. They are those from before the command's run.
     pub(crate) states: Vec<State>,
-    /// After a failure: the state of a pass with the same inputs, if that is none of `states`.
-    unlisted: Option<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
     fingerprints: Fingerprints,
     looked_up_at: SystemTime,
@@ -128,7 +142,6 @@ impl<'a> Cache<'a> {
             untried: VecDeque::new(),
             failed: Vec::new(),
             states: Vec::new(),
-            unlisted: None,
             fingerprints: HashMap::default(),
             looked_up_at: SystemTime::UNIX_EPOCH,
             took_before: None,
@@ -193,11 +206,7 @@ impl<'a> Cache<'a> {
             self.fingerprints.insert((*input).clone(), own.unwrap_or(fingerprint));
         }
         let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
-        let state = State {
-            scope,
-            digest: state_of(key, fingerprinted),
-            is_of_failure: inputs.contains(&input_of_failures()),
-        };
+        let state = State::new(scope, key, fingerprinted);
         tracing::trace!(?scope, %list, inputs = inputs.len(), "fingerprinted a list");
         Ok(Some((state, inputs)))
     }
@@ -211,13 +220,13 @@ impl<'a> Cache<'a> {
             let entry = self.entry(ANSWER_KIND, state)?;
             let found = self.downloads.fresh_answer(&entry, &mut self.declined).await?;
             if let Some(crate::eval::Answer { reply, origin, .. }) = found {
-                if !self.holds(reply.status.is_ok(), &Manifest::parts_of(&reply)).await? {
+                let (ended_at, parts) = Manifest::end_and_parts_of(&reply);
+                if !self.holds(reply.status.is_ok().then_some(ended_at), &parts).await? {
                     continue;
                 }
                 if self.question.part.is_some() {
                     let Some(record) = self.host.record_of(entry.id).await? else { continue };
-                    let producer = Producer { node: record.producer, label: record.label() };
-                    self.part = Some(self.as_part(state, &reply, Some(producer))?);
+                    self.part = Some(self.as_part(state, &reply, Some(&record))?);
                 }
                 self.answer = Some((entry.id, origin));
                 if let Some((list, inputs)) = self.latest.take()
@@ -274,9 +283,6 @@ impl<'a> Cache<'a> {
             }
             (Err(reason), _) => return Err(reason),
         };
-        if has_failed && doubt.is_none() {
-            self.note_unlisted(&inputs);
-        }
         let own: Vec<_> = of_verdict.map(|(state, _)| state).into_iter().chain([state]).collect();
         let admitted = self.admit(&own, doubt.is_some(), &reply).await;
         if is_part {
@@ -314,15 +320,6 @@ impl<'a> Cache<'a> {
             self.used = Some(Used { id: entry.id, reply, list, inputs: all_inputs });
         }
         Ok(list)
-    }
-
-    /// Finds the state of a pass that has read the same as a failure. No index may have its list.
-    fn note_unlisted(&mut self, inputs: &Inputs) {
-        let only_failures = input_of_failures();
-        let read = inputs.iter().filter(|(input, _)| **input != only_failures);
-        let digest = state_of(self.key(Scope::Shared), read.map(|(input, it)| (input, *it)));
-        let of_pass = State { scope: Scope::Shared, digest, is_of_failure: false };
-        self.unlisted = Some(of_pass).filter(|it| !self.states.contains(it));
     }
 
     /// Fetches the record of the newest answer, if that is on another node.
@@ -406,9 +403,8 @@ impl<'a> Cache<'a> {
         let step = files.len().div_ceil(WITNESS_COUNT).max(1);
         let witnesses = files.into_iter().rev().step_by(step).collect();
         let list = self.lists(scope).add(&list, witnesses, took, has_failed).await?;
-        let digest = state_of(self.key(scope), inputs.iter().map(|(input, it)| (input, *it)));
-        let is_of_failure = inputs.contains_key(&input_of_failures());
-        Ok((State { scope, digest, is_of_failure }, list))
+        let fingerprinted = inputs.iter().map(|(input, it)| (input, *it));
+        Ok((State::new(scope, self.key(scope), fingerprinted), list))
     }
 
     fn entry(&self, kind: &str, state: State) -> Result<Entry<'a>, EvalError> {

@@ -26,7 +26,7 @@ pub(crate) struct Verdict {
     pub(crate) variables: Digest,
     pub(crate) names: BTreeSet<String>,
     /// Makes each run's verdict a new one, whose age begins anew.
-    recorded_at: u64,
+    pub(crate) recorded_at: u64,
     /// The answers of its parts.
     pub(crate) parts: Vec<UsedPart>,
 }

@@ -213,7 +213,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             }
         }
         debug!(part = %host.redact(&question.line()), must_run, "runs");
-        self.tally.declined.extend(cache.declined.take().map(|why| (question.line(), why)));
+        self.tally.declined.extend(cache.declined.clone().map(|why| (question.line(), why)));
         self.store.call(cache.find_all_states())?;
         self.store.downloads.merge(std::mem::take(&mut cache.downloads));
         self.store.flaky += usize::from(cache.is_flaky());

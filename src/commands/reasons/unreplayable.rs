@@ -13,6 +13,8 @@ pub(crate) enum Unreplayable {
     RefutedPart,
     #[error("it was made with a part from a node that is not accepted")]
     ForeignPart,
+    #[error("it was made with a part that is too old for --max-age")]
+    OldPart,
     #[error("it has passed with the same files, but has failed since")]
     Failed,
     /// The file is neither as the command found it, nor generated. Or its directory is gone.

@@ -267,7 +267,14 @@ impl Manifest {
 
     /// The answers of a reply's parts.
     pub(crate) fn parts_of(reply: &Reply) -> Vec<UsedPart> {
-        Self::with_data(reply).map(|(manifest, _)| manifest.parts).unwrap_or_default()
+        Self::end_and_parts_of(reply).1
+    }
+
+    /// The same, with the end of its run in microseconds since 1970.
+    pub(crate) fn end_and_parts_of(reply: &Reply) -> (u64, Vec<UsedPart>) {
+        let Some((manifest, _)) = Self::with_data(reply) else { return (0, Vec::new()) };
+        let end = manifest.ended_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        (end.as_micros().try_into().unwrap_or(0), manifest.parts)
     }
 
     /// The files that two runs have both written, with different contents.

@@ -230,6 +230,42 @@ fn a_node_whose_disk_is_full_refutes_and_saves_that_later() {
 }
 
 #[test]
+fn forget_reaches_the_parts_that_only_a_peer_holds() {
+    let [founder, rogue] = office(["", ""]);
+    let suite = ["sh", "suite.sh"];
+    rogue.behaves("echo wrong").attempt(&["run"], &suite);
+    founder.behaves("echo right").wait_for_hit(&suite, "wrong\n");
+    founder.attempt(&["run", "--forget"], &suite);
+    assert_eq!(founder.attempt(&["run"], &suite).out, "right\n");
+}
+
+#[test]
+fn an_answer_is_as_old_as_the_tests_that_it_has_replayed() {
+    let machine = Machine::new("");
+    let [one, other] = ["one", "other"].map(|name| ["sh", "suite.sh", name]);
+    machine.behaves("echo old").attempt(&["run"], &one);
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    assert_eq!(machine.behaves("echo new").attempt(&["run"], &other).out, "old\n");
+    assert_eq!(machine.attempt(&["run", "--max-age", "3s"], &other).out, "new\n");
+}
+
+#[test]
+fn after_a_failure_on_main_neither_another_version_nor_a_part_revives_a_pass() {
+    let (desk, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&desk, &CI);
+    let suite = ["sh", "suite.sh"];
+    let edit = |text| fs::write(desk.path("project/source"), text).expect("written");
+    edit("1");
+    assert!(desk.behaves("cat source").attempt(&["run", "-v"], &suite).is_cached());
+    assert_eq!(runner.behaves("exit 1").attempt(&["run"], &suite).code, 1);
+    wait_for("the failure", || desk.attempt(&["ran"], &suite).code == 1);
+    edit("2");
+    assert_eq!(desk.attempt(&["run"], &suite).code, 0);
+    edit("1");
+    assert_eq!(desk.behaves("exit 1").attempt(&["run"], &suite).code, 1);
+}
+
+#[test]
 fn an_early_failure_on_main_holds_on_any_streams_until_a_run_passes() {
     let (desk, runner) = (Machine::new(""), Machine::new(""));
     runner.join(&desk, &CI);

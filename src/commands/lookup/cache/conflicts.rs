@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::Inputs;
 use crate::commands::lookup::flaky::is_same_failure;
@@ -22,16 +24,25 @@ use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::{Findings, OPEN_FOR};
 use crate::node::trust::Producer;
-use crate::record::{Evaluated, Trace};
+use crate::record::{Evaluated, Record, Trace};
 use crate::reply::{Reply, Status};
+use crate::request::Terms;
 
 /// The kind of the marker for a command's first failure in a state. Like a refutation, it stands
 /// in the way for a limited time.
 const FAILED_ONCE: &str = "command-failed";
 
-/// The kind of the entry that says whether a failure is the last word on its state, on any kind of
-/// terminal. Only a run that has seen it, and has passed, changes that.
+/// The kind of the entry of a [`LastFailure`].
 const FAILED_LAST: &str = "command-failed-last";
+
+/// The last failure in a state, on any kind of terminal.
+#[derive(Serialize, Deserialize)]
+struct LastFailure {
+    /// In microseconds since 1970.
+    at: u64,
+    /// Until a run that knew of it has passed, no pass counts, whatever the clocks say.
+    has_passed_since: bool,
+}
 
 /// What earlier runs say about a new one.
 #[derive(Default)]
@@ -79,9 +90,14 @@ impl Cache<'_> {
         self.refuted.open().next().is_some()
     }
 
-    /// Whether these inputs have ever been flaky.
+    /// Whether a run has ever contradicted a pass on these inputs.
     pub(crate) fn was_refuted(&self) -> bool {
-        self.refuted.was_flaky()
+        let of_passes: Vec<_> =
+            self.states.iter().filter(|it| it.read.is_none()).copied().collect();
+        let is_refuted = |subject| self.refuted.times_of(subject).next().is_some();
+        self.is_flaky()
+            || self.declined == Some(Unreplayable::Failed)
+            || self.subjects(&of_passes).is_ok_and(|all| all.into_iter().any(is_refuted))
     }
 
     /// How the command around this part names its reply.
@@ -89,7 +105,7 @@ impl Cache<'_> {
         &self,
         state: State,
         reply: &Reply,
-        replayed_from: Option<Producer>,
+        replayed: Option<&Record>,
     ) -> Result<UsedPart, EvalError> {
         let subject = Subject::in_state(self.topic()?, state.digest);
         let answer = reply.status.is_ok().then_some(self.entry(ANSWER_KIND, state)?.id);
@@ -98,14 +114,15 @@ impl Cache<'_> {
             is_compiler: self.question.is_compiler(),
             subject,
             earlier: self.refuted.times_of(subject).collect(),
-            replayed_from,
+            replayed_from: replayed.map(|it| Producer { node: it.producer, label: it.label() }),
+            made_at: replayed.map(Record::made_at),
         })
     }
 
     /// Whether an answer or verdict that the lookup has found holds. `parts` are those of its run.
     pub(crate) async fn holds(
         &mut self,
-        has_passed: bool,
+        passed_at: Option<u64>,
         parts: &[UsedPart],
     ) -> Result<bool, EvalError> {
         if self.host.is_any_refuted(parts).await? {
@@ -116,20 +133,31 @@ impl Cache<'_> {
             self.declined.get_or_insert(Unreplayable::ForeignPart);
             return Ok(false);
         }
-        if has_passed && self.has_failed().await? {
+        let earliest = Terms::earliest(self.host.now(), self.host.age_limit());
+        if parts.iter().any(|it| !it.is_compiler && it.made_at.is_some_and(|at| at < earliest)) {
+            self.declined.get_or_insert(Unreplayable::OldPart);
+            return Ok(false);
+        }
+        let Some(passed_at) = passed_at else {
+            // Beside a pass, a failure is not replayed either. A run refutes one of the two.
+            return Ok(self.declined != Some(Unreplayable::Failed));
+        };
+        let has_failed = self.has_failed_since(passed_at).await?;
+        if has_failed {
             self.declined = Some(Unreplayable::Failed);
         }
-        // Then the failure is not replayed either. A run refutes one of the two.
-        Ok(self.declined != Some(Unreplayable::Failed))
+        Ok(!has_failed)
     }
 
     /// Whether a run has failed on the inputs as they are. It has not refuted a pass that was out
     /// of its reach, or that it did not accept.
-    async fn has_failed(&mut self) -> Result<bool, EvalError> {
+    async fn has_failed_since(&mut self, passed_at: u64) -> Result<bool, EvalError> {
+        let now = self.host.now();
         for (list, failed_at) in self.failed.clone() {
-            if Duration::from_micros(self.host.now().saturating_sub(failed_at)) < OPEN_FOR
+            if Duration::from_micros(now.saturating_sub(failed_at)) < OPEN_FOR
                 && let Some((state, _)) = self.state_of_list(list).await?
-                && self.has_failed_last(state).await?
+                && let Some(failure) = self.last_failure(state).await?
+                && (!failure.has_passed_since || (passed_at..=now).contains(&failure.at))
             {
                 return Ok(true);
             }
@@ -137,18 +165,14 @@ impl Cache<'_> {
         Ok(false)
     }
 
-    async fn has_failed_last(&self, state: State) -> Result<bool, EvalError> {
+    async fn last_failure(&self, state: State) -> Result<Option<LastFailure>, EvalError> {
         let found = self.failed_last(state)?.get_unless_older(OPEN_FOR, true).await?;
-        Ok(matches!(found.as_ref().and_then(entry::decode::<(bool, u64)>), Some((true, _))))
+        Ok(found.as_ref().and_then(entry::decode))
     }
 
-    async fn set_failed_last(&self, state: State, has_failed: bool) -> Result<(), EvalError> {
-        // The time makes each value a new one, which peers then fetch.
-        self.failed_last(state)?.put_as_latest(entry::encode(&(has_failed, self.host.now()))).await
-    }
-
+    /// Refutations do not renew this key, or they would revive the passes of other versions.
     fn failed_last(&self, state: State) -> Result<Entry<'_>, EvalError> {
-        let key = Key::new("failed").and(self.refuted.renew(state.digest));
+        let key = Key::new("failed").and(state.read.unwrap_or(state.digest));
         self.host.entry(FAILED_LAST, key.and(self.question.variables.digest()).finish())
     }
 
@@ -169,17 +193,21 @@ impl Cache<'_> {
             return Err(Unrecordable::Flaky);
         }
         if reply.status.is_ok() {
-            for &state in states.iter().filter(|state| state.is_of_failure) {
-                if self.has_failed_last(state).await? {
-                    self.set_failed_last(state, false).await?;
+            for &state in states.iter().filter(|state| state.read.is_some()) {
+                if let Some(LastFailure { at, has_passed_since: false }) =
+                    self.last_failure(state).await?
+                {
+                    let failure = LastFailure { at, has_passed_since: true };
+                    self.failed_last(state)?.put_as_latest(entry::encode(&failure)).await?;
                 }
             }
             return Ok(());
         }
-        self.outdate_passes(&states, reply).await?;
+        self.outdate_passes(&states, own, reply).await?;
         if let Some(state) = own.last() {
             self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
-            self.set_failed_last(*state, true).await?;
+            let failure = LastFailure { at: self.host.now(), has_passed_since: false };
+            self.failed_last(*state)?.put_as_latest(entry::encode(&failure)).await?;
         }
         if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
     }
@@ -207,7 +235,7 @@ impl Cache<'_> {
             }
         }
         if code != 0 && !self.is_flaky() {
-            self.outdate_passes(&states, &reply).await?;
+            self.outdate_passes(&states, &[], &reply).await?;
         }
         Ok(false)
     }
@@ -356,9 +384,14 @@ impl Cache<'_> {
 
     /// Ends the passes after a failure that need not be the command's fault: it may act on its kind
     /// of terminal, or something may have disturbed it. That costs one more run.
-    async fn outdate_passes(&mut self, states: &[State], reply: &Reply) -> Result<(), EvalError> {
+    async fn outdate_passes(
+        &mut self,
+        states: &[State],
+        own: &[State],
+        reply: &Reply,
+    ) -> Result<(), EvalError> {
         let mut subjects = self.contradicted_verdicts(states, reply, Finding::Outdated).await?;
-        let unseen = self.states_of_unseen_passes(states).await?;
+        let unseen = self.states_of_unseen_passes(states, own).await?;
         subjects.extend(self.subjects(&unseen)?.into_iter().map(|it| (it, Finding::OutdatedAlone)));
         if !subjects.is_empty() {
             let other = self.host.id().await?;
@@ -369,13 +402,20 @@ impl Cache<'_> {
 
     /// A node with a label cannot see the passes of other members, who accept its failure. These
     /// are the states under which they may have one.
-    async fn states_of_unseen_passes(&self, states: &[State]) -> Result<Vec<State>, EvalError> {
+    async fn states_of_unseen_passes(
+        &self,
+        states: &[State],
+        own: &[State],
+    ) -> Result<Vec<State>, EvalError> {
         let labels = self.host.call_if_known(calls::usable_labels()).await?.unwrap_or_default();
         if self.question.is_compiler() || !matches!(labels[..], [Some(_)]) {
             return Ok(Vec::new());
         }
-        let is_of_pass = |it: &&State| it.scope == Scope::Shared && !it.is_of_failure;
-        Ok(states.iter().filter(is_of_pass).copied().chain(self.unlisted).collect())
+        let is_of_pass = |it: &&State| it.scope == Scope::Shared && it.read.is_none();
+        // No index may have the list of a pass that has read the same as this failure.
+        let shared = own.iter().filter(|it| it.scope == Scope::Shared);
+        let unlisted = shared.filter_map(|it| Some(State { digest: it.read?, read: None, ..*it }));
+        Ok(states.iter().filter(is_of_pass).copied().chain(unlisted).collect())
     }
 
     /// The states whose verdicts say the opposite, with the answers and the tests of these.
