@@ -5,7 +5,8 @@
 //! fingerprints the inputs of each, newest first, and looks for an entry under those fingerprints.
 //!
 //! An *index* names the lists of a key. Nodes with a label have one of their own: they cannot read
-//! that of the others, and would replace it. So have failures, or passes would displace them.
+//! that of the others, and would replace it. Failures have their own too, so that later passes
+//! do not displace their lists.
 //!
 //! Invariant: lists are only hints. A lost, outdated or forged one can hide an entry, but leads to
 //! none for other inputs. So concurrent writers need no lock, and `accept` does not apply to them.

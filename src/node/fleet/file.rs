@@ -8,8 +8,9 @@
 //!
 //! A node without the file is in no fleet. The file has a version byte and the postcard encoding of
 //! [`Fleet`], and only its owner can read it. In version 2 the [`Terms`] of each invitation follow.
-//! In version 3 the label of each invitation follows these, and then the labels of members. The
-//! lowest version that holds all is written, so that older programs can open it where possible.
+//! In version 3 the label of each invitation follows these, then the labels of members, and
+//! `label_lost_at`. The lowest version that holds all is written, so that older programs can open
+//! the file where possible.
 //!
 //! Invariants: the file is replaced atomically, and the use of an invitation is saved before the
 //! guest is admitted.
