@@ -10,6 +10,7 @@
 //! They do not contain the [`Options`]. `tests/it/request_id.rs` checks this for every field.
 
 mod label;
+pub(crate) mod mounts;
 mod options;
 mod text;
 

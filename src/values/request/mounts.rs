@@ -1,0 +1,58 @@
+//! The directories of a wasm request that stand for directories of its caller.
+//!
+//! Requests and replies are released and cannot grow. So from ABI 3 on, one name of a file is
+//! reserved, and the program never sees it. As an input it holds the [`MountTable`]. As an output
+//! it lists the inputs that the program has removed, and is absent if there are none.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{RelPath, Request, Slot, Source};
+use crate::payload::Payload;
+
+/// The first version of the wasm ABI that has mounts.
+pub(crate) const FIRST_ABI: u32 = 3;
+pub(crate) const RESERVED_FILE: &str = ".evalmesh-mounts";
+
+/// What a program may do below a mount. Part of ids, so new variants must be added at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Access {
+    ReadOnly,
+    Writable,
+}
+
+/// The mounts by their paths in the program. The path of the root is empty. For a file, the
+/// innermost mount decides.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MountTable(pub(crate) BTreeMap<String, Access>);
+
+impl MountTable {
+    /// Adds the table to a wasm request.
+    pub(crate) fn add_to(&self, mut request: Request) -> Request {
+        request.program.abi = request.program.abi.max(FIRST_ABI);
+        let bytes = postcard::to_stdvec(self).expect("plain values into memory always encode");
+        request.input(Slot::File(reserved_file()), Source::Payload(Payload::Inline(bytes.into())))
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        match postcard::take_from_bytes(bytes) {
+            Ok((table, [])) => Some(table),
+            _ => None,
+        }
+    }
+}
+
+pub(crate) fn reserved_file() -> RelPath {
+    RelPath(RESERVED_FILE.into())
+}
+
+/// The content of the reserved output: each path ends with NUL. Give the paths in sorted order.
+pub(crate) fn encode_removed<'a>(paths: impl IntoIterator<Item = &'a str>) -> Bytes {
+    paths.into_iter().flat_map(|path| path.bytes().chain([0])).collect()
+}
+
+pub(crate) fn decode_removed(bytes: &[u8]) -> Vec<String> {
+    String::from_utf8_lossy(bytes).split_terminator('\0').map(str::to_owned).collect()
+}
