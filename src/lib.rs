@@ -124,6 +124,8 @@ pub mod node;
 #[cfg(all(unix, feature = "cli"))]
 mod observe;
 mod private_files;
+#[cfg(feature = "cli")]
+mod program_inputs;
 #[cfg(feature = "build-cache")]
 mod serve;
 #[cfg(feature = "sim")]

@@ -10,6 +10,7 @@ use crate::cli::escape::printable;
 use crate::cli::exit;
 use crate::error::EvalError;
 use crate::ledger::OpenError;
+use crate::live::OutputSoFar;
 use crate::net::NetError;
 use crate::node::control::{CallError, ClientError};
 use crate::node::{FleetError, StartError};
@@ -22,6 +23,10 @@ pub struct Failure {
     pub code: u8,
     message: String,
     hint: Option<String>,
+    /// The error of an evaluation that this stands for.
+    pub(super) evaluation: Option<Box<EvalError>>,
+    /// What the program had written by then.
+    pub(super) output: Option<Box<OutputSoFar>>,
     /// Why a program was refused, if that is the error.
     #[cfg(feature = "gpu")]
     pub(super) refusal: Option<Box<crate::error::Refusal>>,
@@ -39,6 +44,8 @@ impl Failure {
             code,
             message: message.into(),
             hint: hint.into().map(str::to_owned),
+            evaluation: None,
+            output: None,
             #[cfg(feature = "gpu")]
             refusal: None,
         }
@@ -105,7 +112,8 @@ impl From<EvalError> for Failure {
             EvalError::Ledger(_) => exit::LEDGER,
             EvalError::Cancelled | EvalError::Failed(_) => exit::FAILED,
         };
-        let failure = Self::new(code, error.to_string(), error.hint());
+        let mut failure = Self::new(code, error.to_string(), error.hint());
+        failure.evaluation = Some(Box::new(error.clone()));
         #[cfg(feature = "gpu")]
         if let EvalError::Refused(refusal) = error {
             return Self { refusal: Some(Box::new(refusal)), ..failure };

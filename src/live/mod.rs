@@ -28,6 +28,8 @@
 mod ask;
 mod events;
 mod map;
+#[cfg(feature = "cli")]
+mod programs;
 mod relay;
 #[cfg(test)]
 #[cfg(feature = "cli")]
@@ -38,6 +40,8 @@ pub(crate) use self::events::Control;
 pub use self::events::Events;
 #[cfg(feature = "cli")]
 pub(crate) use self::map::{MAX_AHEAD, tasks_for};
+#[cfg(feature = "cli")]
+pub(crate) use self::programs::OutputSoFar;
 pub use self::relay::{Relay, RelayState};
 use crate::client::Host;
 use crate::error::EvalError;

@@ -57,7 +57,7 @@ impl Stamp {
 
     /// Whether the last change is older than [`RACY_WINDOW`].
     #[expect(clippy::disallowed_methods, reason = "compared with the times of files")]
-    fn is_settled(self) -> bool {
+    pub(crate) fn is_settled(self) -> bool {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(self.modified.max(self.changed).0)
             .is_ok_and(|seconds| seconds + RACY_WINDOW.as_secs() < now.as_secs())

@@ -6,10 +6,13 @@
 //!
 //! The errors are plain data, so that a node can send them to a client in another process.
 
+mod causes;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::causes::PEER_SILENT;
 use crate::id::ContentId;
 use crate::payload::BlobRef;
 use crate::request::Engine;

@@ -1,9 +1,13 @@
 //! Payloads: the byte strings in requests and replies, such as programs, files and standard output.
 //! Each is given inline or as a reference to content-addressed storage.
 
+mod hashed;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+#[cfg(feature = "node")]
+pub(crate) use self::hashed::hashed_once;
 use crate::id::Digest;
 
 /// A reference to bytes by their digest and length.
@@ -53,7 +57,9 @@ impl Payload {
     #[must_use]
     pub fn blob_ref(&self) -> BlobRef {
         match self {
-            Self::Inline(bytes) => BlobRef { digest: Digest::of(bytes), len: bytes.len() as u64 },
+            Self::Inline(bytes) => {
+                BlobRef { digest: hashed::digest(bytes), len: bytes.len() as u64 }
+            }
             Self::Stored(blob) => *blob,
         }
     }

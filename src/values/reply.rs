@@ -16,6 +16,8 @@ use smol_str::SmolStr;
 
 use crate::id::Digest;
 pub use crate::payload::{BlobRef, Payload};
+#[cfg(feature = "cli")]
+use crate::request::mounts;
 use crate::request::{OutputName, RelPath};
 
 /// The initial hasher state for answer digests. Changing the context string changes every digest.
@@ -169,6 +171,19 @@ impl Reply {
                 self.files.iter().find(|file| file.path == *path).map(|file| &file.data)
             }
         }
+    }
+
+    /// The files that the program itself wrote.
+    #[cfg(feature = "cli")]
+    pub(crate) fn written_files(&self) -> impl Iterator<Item = &OutputFile> {
+        self.files.iter().filter(|file| file.path.as_str() != mounts::RESERVED_FILE)
+    }
+
+    /// The inputs that a program with mounts has removed or renamed.
+    #[cfg(feature = "cli")]
+    pub(crate) fn removed_inputs(&self) -> Vec<String> {
+        let list = self.output(&OutputName::File(mounts::reserved_file())).and_then(Payload::bytes);
+        list.map(|list| mounts::decode_removed(list)).unwrap_or_default()
     }
 
     /// All payloads: standard output, standard error, then files.

@@ -10,6 +10,10 @@
 //! They do not contain the [`Options`]. `tests/it/request_id.rs` checks this for every field.
 
 mod label;
+#[cfg_attr(
+    not(all(feature = "cli", feature = "wasm")),
+    allow(dead_code, reason = "it connects the command line with the evaluator")
+)]
 pub(crate) mod mounts;
 mod options;
 mod text;

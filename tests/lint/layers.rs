@@ -63,7 +63,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("former_methods", &["ledger", "fabric", "cassette", "net", "sim"]),
     ("observe", &[]),
     ("commands", &["node", "observe", "client", "memo"]),
-    ("serve", &["node", "client", "memo", "live", "tools"]),
+    ("program_inputs", &["memo"]),
+    ("serve", &["node", "client", "memo", "live", "tools", "program_inputs"]),
     ("build_cache", &["node", "client", "memo", "tools", "serve"]),
     (
         "cli",
@@ -82,6 +83,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "tools",
             "observe",
             "commands",
+            "program_inputs",
             "serve",
             "build_cache",
             "sim",

@@ -11,9 +11,34 @@ export class EvalmeshError extends Error {
   }
 }
 
+/** A program did not run to its end. `stdout` and `stderr` are what it had written by then. */
+export class ProgramError extends EvalmeshError {
+  stdout: Uint8Array = Buffer.alloc(0);
+  stderr: Uint8Array = Buffer.alloc(0);
+}
+
+/** The program was stopped at a `limit`, such as `timeout`, `cpu`, `memory` or `output`. */
+export class LimitExceeded extends ProgramError {
+  limit = "";
+}
+
+/** The program crashed, as it would on every machine. */
+export class Trap extends ProgramError {}
+
+/** The node that was to run the program has ended, or cannot be reached. */
+export class NodeLost extends ProgramError {}
+
+interface ErrorData {
+  kind: string;
+  message: string;
+  cause?: string;
+  limit?: string;
+}
+
 export function errorOf(data: unknown): EvalmeshError {
-  const { kind, message } = data as { kind: string; message: string };
-  return new EvalmeshError(kind, message);
+  const { kind, message, cause, limit } = data as ErrorData;
+  if (cause === "limit") return Object.assign(new LimitExceeded(kind, message), { limit });
+  return new (cause === "lost" ? NodeLost : EvalmeshError)(kind, message);
 }
 
 export function hasKind(error: unknown, ...kinds: string[]): boolean {

@@ -5,8 +5,10 @@
  * @module
  */
 
+export { mapSync, runSync } from "./blocking.js";
 export type { Call } from "./call.js";
 export type { Answer, Options, Policy, ToolOptions } from "./definition.js";
-export { EvalmeshError } from "./errors.js";
-export { type Input, type Output, type ProgramOptions, map, run } from "./programs.js";
+export { EvalmeshError, LimitExceeded, NodeLost, ProgramError, Trap } from "./errors.js";
+export type { Input, Output, OutputWithFiles, ProgramOptions } from "./programs.js";
+export { map, run } from "./programs.js";
 export { type StreamTool, type Tool, tool } from "./tool.js";

@@ -7,6 +7,7 @@ import { text } from "node:stream/consumers";
 import { fileURLToPath } from "node:url";
 
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
+import { type AttachedBody, type Event, readEvents } from "./events.js";
 import { SILENCE_MILLIS, Unresponsive, checkNotSilent, whileAlive } from "./liveness.js";
 
 const START_MILLIS = 60_000;
@@ -18,10 +19,8 @@ export interface Address {
   token: string;
 }
 
-export interface Event {
-  name: string;
-  data: unknown;
-}
+export type { Event };
+type Body = string | AttachedBody;
 
 // Idle connections do not keep the process alive.
 const agent = new Agent({ keepAlive: true, maxFreeSockets: 8 });
@@ -38,7 +37,7 @@ export class Response {
     message: IncomingMessage,
   ) {
     // The connection may break while nobody reads. The next read then reports it.
-    this.#message = message.setEncoding("utf8").on("error", () => undefined);
+    this.#message = message.on("error", () => undefined);
   }
 
   async json(): Promise<unknown> {
@@ -75,17 +74,7 @@ export class Response {
   }
 
   async *#read(): AsyncGenerator<Event, void> {
-    let [line, name] = ["", ""];
-    for await (const chunk of this.#message as AsyncIterable<string>) {
-      const parts = chunk.split("\n");
-      for (const part of parts.slice(0, -1)) {
-        line += part;
-        if (line.startsWith("event:")) name = line.slice(6).trim();
-        if (line.startsWith("data:")) yield { name, data: JSON.parse(line.slice(5)) };
-        line = "";
-      }
-      line += parts.at(-1);
-    }
+    yield* readEvents(this.#message as AsyncIterable<Buffer>);
   }
 }
 
@@ -94,7 +83,7 @@ function broken(error: unknown): never {
 }
 
 /** Sends a request to the node. Starts it again if it has exited. */
-export async function post(path: string, body: string): Promise<Response> {
+export async function post(path: string, body: Body): Promise<Response> {
   const { EVALMESH, EVALMESH_DATA, EVALMESH_API_URL: url, EVALMESH_API_TOKEN } = process.env;
   if (url) return postTo({ url, token: EVALMESH_API_TOKEN ?? "" }, path, body);
   const settings = JSON.stringify([EVALMESH, EVALMESH_DATA]);
@@ -141,7 +130,7 @@ function start(program: string): Promise<Address> {
   });
 }
 
-export async function postTo(address: Address, path: string, body: string): Promise<Response> {
+export async function postTo(address: Address, path: string, body: Body): Promise<Response> {
   await checkNotSilent(address.url);
   const message = await send(address, path, body);
   const response = new Response(address, message);
@@ -151,7 +140,7 @@ export async function postTo(address: Address, path: string, body: string): Prom
   throw new EvalmeshError("node", `${address.url}${path} has status ${message.statusCode}`);
 }
 
-function send(address: Address, path: string, body: string): Promise<IncomingMessage> {
+function send(address: Address, path: string, body: Body): Promise<IncomingMessage> {
   const { url, token } = address;
   if (!URL.canParse(url) || !url.startsWith("http://")) {
     throw new EvalmeshError("invalid", `${url} is not from \`evalmesh api\``);
@@ -165,7 +154,16 @@ function send(address: Address, path: string, body: string): Promise<IncomingMes
       else reject(new EvalmeshError("unavailable", `cannot reach ${url}: ${error.message}`));
     });
   });
-  sent.end(body);
+  if (typeof body === "string") {
+    sent.end(body);
+  } else {
+    const parts = [Buffer.from(body.json), ...body.attachments];
+    const length = parts.reduce((sum, part) => sum + part.length, 0);
+    sent.setHeader("content-length", length);
+    sent.setHeader("evalmesh-attachments", body.attachments.map((it) => it.length).join());
+    for (const part of parts) sent.write(part);
+    sent.end();
+  }
   return whileAlive(url, response).then(
     (message) => message ?? send(address, path, body),
     (error: unknown) => {

@@ -1,24 +1,46 @@
 /** Runs wasm programs on the node and its fleet. */
 
-import { resolve } from "node:path";
+import { isAbsolute, sep } from "node:path";
 
-import { EvalmeshError, errorOf } from "./errors.js";
-import { type Event, post } from "./node.js";
-import { decode, tagBytes } from "./values.js";
+import {
+  EvalmeshError,
+  NodeLost,
+  ProgramError,
+  Trap,
+  errorOf,
+  hasKind,
+  messageOf,
+  warnOnce,
+} from "./errors.js";
+import { type Event, attach, bytesOf } from "./events.js";
+import { type Response, post } from "./node.js";
 
-/** One input of `map`. */
+/** One input of `map`. Its arguments and files are added to the common ones. */
 export interface Input {
-  /** In `map`, those of an input are appended to the common ones. */
   args?: string[];
   stdin?: string | Uint8Array;
+  /** By their names in the program: the content, or the `path` of a file on this machine. */
+  files?: Record<string, string | Uint8Array | { path: string }>;
 }
 
 export interface ProgramOptions extends Input {
   env?: Record<string, string>;
   /** The exported function to call. */
   entry?: string;
+  /** The paths of directories that the program can read, by their names in the program. */
+  dirs?: Record<string, string>;
   /** In seconds. */
   timeout?: number;
+  /** CPU time in seconds. */
+  cpu?: number;
+  /** In bytes. */
+  memory?: number;
+  /** The bytes of stdout, stderr and files together. */
+  output?: number;
+  /** Where a miss is computed: `anywhere`, `here`, `home`, or the name or id of a member. */
+  on?: string;
+  /** Makes a trap a `Trap` error. An exit status never is one. */
+  check?: boolean;
 }
 
 /** The outcome of a program. A trap or an exit status other than 0 is cached like a success. */
@@ -32,7 +54,13 @@ export interface Output {
   id: string | null;
 }
 
-type OnOutput = (channel: "stdout" | "stderr", data: Uint8Array) => void;
+export interface OutputWithFiles extends Output {
+  /** The files that the program has created or changed, by their names without a leading `/`. */
+  files: Record<string, Uint8Array>;
+}
+
+type Channel = "stdout" | "stderr";
+type OnOutput = (channel: Channel, data: Uint8Array) => void;
 
 /**
  * Runs a wasm program, given as a path or as bytes, unless its outcome is cached. `onOutput` gets
@@ -40,20 +68,36 @@ type OnOutput = (channel: "stdout" | "stderr", data: Uint8Array) => void;
  */
 export async function run(
   module: string | Uint8Array,
-  { onOutput, ...options }: ProgramOptions & { onOutput?: OnOutput } = {},
-): Promise<Output> {
+  { onOutput, check, ...options }: ProgramOptions & { onOutput?: OnOutput } = {},
+): Promise<OutputWithFiles> {
+  const seen: Record<Channel, Buffer[]> = { stdout: [], stderr: [] };
   let end: unknown;
-  for await (const { name, data } of events("/v1/programs", module, options)) {
-    if (name === "end") end = data;
-    if (name === "restart" && onOutput) {
-      throw new EvalmeshError("node", "the output so far is void, because its producer has failed");
+  try {
+    for await (const { name, data } of events("/v1/programs", requestOf(module, options))) {
+      if (name === "end") end = data;
+      if (name === "restart" && onOutput) {
+        const message = "the output so far is void, because its producer has failed";
+        throw new EvalmeshError("node", message);
+      }
+      if (name === "chunk") {
+        const chunk = data as { channel: Channel; data: unknown };
+        const bytes = bytesOf(chunk.data);
+        seen[chunk.channel].push(bytes);
+        onOutput?.(chunk.channel, bytes);
+      }
     }
-    if (name === "chunk" && onOutput) {
-      const chunk = decode(data) as { channel: "stdout" | "stderr"; data: Uint8Array };
-      onOutput(chunk.channel, chunk.data);
+  } catch (error) {
+    if (!(error instanceof ProgramError)) throw error;
+    // A node that is lost cannot say what the program had written.
+    for (const channel of ["stdout", "stderr"] as const) {
+      const bytes = Buffer.concat(seen[channel]);
+      if (bytes.length > error[channel].length) error[channel] = bytes;
     }
+    throw error;
   }
-  return decode(end) as Output;
+  const outcome = outcomeOf(end, check);
+  if (outcome instanceof Trap) throw outcome;
+  return outcome;
 }
 
 /**
@@ -63,39 +107,96 @@ export async function run(
 export async function* map(
   module: string | Uint8Array,
   inputs: Iterable<Input>,
-  options: ProgramOptions = {},
-): AsyncGenerator<Output | EvalmeshError, void> {
-  const all = { ...options, inputs: Array.from(inputs, withTaggedStdin) };
-  for await (const { name, data } of events("/v1/map", module, all)) {
+  { check, ...options }: ProgramOptions = {},
+): AsyncGenerator<OutputWithFiles | EvalmeshError, void> {
+  const request = { ...requestOf(module, options), inputs: Array.from(inputs, inputOf) };
+  for await (const { name, data } of events("/v1/map", request)) {
     if (name !== "result") continue;
     const { error } = data as { error?: unknown };
-    yield error ? errorOf(error) : (decode(data) as Output);
+    yield error ? errorWithOutput(error) : outcomeOf(data, check);
   }
 }
 
-function withTaggedStdin({ stdin, ...rest }: Input): object {
-  return { ...rest, stdin: typeof stdin === "object" ? tagBytes(stdin) : stdin };
-}
-
-/** The events up to and including `end`. */
-async function* events(
-  path: string,
-  module: string | Uint8Array,
-  options: Input,
-): AsyncGenerator<Event, void> {
-  const located = typeof module === "string" ? resolve(module) : tagBytes(module);
-  const response = await post(
-    path,
-    JSON.stringify({ ...withTaggedStdin(options), module: located }),
-  );
+/** The events of a program up to and including `end`, apart from warnings and errors. */
+export async function* events(path: string, request: object): AsyncGenerator<Event, void> {
+  const response = await start(path, request).catch(asLost);
   try {
-    for (let event: Event | undefined; event?.name !== "end";) {
-      event = await response.event();
-      if (event.name === "error") throw errorOf(event.data);
-      yield event;
+    for (let event: Event | undefined; event?.name !== "end"; ) {
+      event = await response.event().catch(asLost);
+      if (event.name === "error") throw errorWithOutput(event.data);
+      if (event.name === "warning") warnOnce((event.data as { message: string }).message);
+      else yield event;
     }
     await response.drain();
   } finally {
     response.close();
   }
+}
+
+async function start(path: string, request: object): Promise<Response> {
+  const { json, attachments } = attach(request);
+  // They are sent later, and the caller may use its buffers again meanwhile.
+  const copies = attachments.map((bytes) => Buffer.from(bytes));
+  try {
+    return await post(path, { json, attachments: copies });
+  } catch (error) {
+    // A node of version 0.1 takes no attachments.
+    if (copies.length === 0 || !hasKind(error, "invalid")) throw error;
+    return post(path, attach(request, Infinity).json);
+  }
+}
+
+function asLost(error: unknown): never {
+  throw hasKind(error, "unavailable") ? new NodeLost("unavailable", messageOf(error)) : error;
+}
+
+function requestOf(module: string | Uint8Array, options: ProgramOptions): object {
+  return {
+    ...inputOf(options),
+    module: typeof module === "string" ? absolute(module) : module,
+    dirs: byName("dirs", options.dirs, absolute),
+  };
+}
+
+function inputOf(input: Input): object {
+  const files = byName("files", input.files, (file) => {
+    if (typeof file === "string" || file instanceof Uint8Array) return file;
+    if (typeof file?.path === "string") return { path: absolute(file.path) };
+    throw new TypeError("a file must be a string, a Uint8Array or { path }");
+  });
+  return { ...input, files };
+}
+
+function byName<T>(
+  option: string,
+  values: Record<string, T> | undefined,
+  convert: (value: T) => unknown,
+): object | undefined {
+  if (values === undefined) return undefined;
+  if (typeof values !== "object" || Symbol.iterator in values) {
+    throw new TypeError(`\`${option}\` must be an object whose keys are the names in the program`);
+  }
+  return Object.fromEntries(Object.entries(values).map(([name, it]) => [name, convert(it)]));
+}
+
+/** Not `resolve`, which takes `link/..` for the directory of the link. */
+function absolute(path: string): string {
+  return isAbsolute(path) ? path : process.cwd() + sep + path;
+}
+
+function outcomeOf(data: unknown, check?: boolean): OutputWithFiles | Trap {
+  type Described = Output & { written?: { path: string; data: unknown }[]; attachments?: unknown };
+  const { written = [], ...output } = data as Described;
+  delete output.attachments;
+  const streams = { stdout: bytesOf(output.stdout), stderr: bytesOf(output.stderr) };
+  if (check && output.trap) return Object.assign(new Trap("trap", `trap: ${output.trap}`), streams);
+  const files = Object.fromEntries(written.map((file) => [file.path, bytesOf(file.data)]));
+  return { ...output, ...streams, files };
+}
+
+function errorWithOutput(data: unknown): EvalmeshError {
+  const error = errorOf(data);
+  const { stdout, stderr } = data as Partial<Record<Channel, unknown>>;
+  if (!(error instanceof ProgramError) || !stdout) return error;
+  return Object.assign(error, { stdout: bytesOf(stdout), stderr: bytesOf(stderr) });
 }

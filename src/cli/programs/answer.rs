@@ -149,13 +149,8 @@ pub(crate) fn print_summary(answer: &Answer, took: Duration, data: Option<&DataD
 
 pub(crate) fn answer_json(answer: &Answer, took: Duration) -> Value {
     let reply = &answer.reply;
-    let output = |payload: &Payload| {
-        let blob = payload.blob_ref();
-        let text = payload.bytes().and_then(|bytes| std::str::from_utf8(bytes).ok());
-        json!({ "bytes": blob.len, "digest": blob.digest.to_string(), "text": text })
-    };
-    let files = reply.files.iter().map(|file| {
-        let mut object = output(&file.data);
+    let files = reply.written_files().map(|file| {
+        let mut object = output_json(&file.data);
         object["path"] = file.path.as_str().into();
         object
     });
@@ -183,8 +178,37 @@ pub(crate) fn answer_json(answer: &Answer, took: Duration) -> Value {
         // How long this request took, and how long the program ran when the answer was computed.
         "took_ms": took.as_secs_f64() * 1e3,
         "ran_ms": reply.facts.duration.as_secs_f64() * 1e3,
-        "stdout": reply.stdout.as_ref().map(output),
-        "stderr": reply.stderr.as_ref().map(output),
+        "stdout": reply.stdout.as_ref().map(output_json),
+        "stderr": reply.stderr.as_ref().map(output_json),
         "files": files.collect::<Vec<_>>(),
+        "removed": reply.removed_inputs(),
     })
+}
+
+/// What `--json` prints in place of an answer.
+pub(crate) fn failure_json(failure: &Failure) -> Value {
+    let cause = match &failure.evaluation {
+        Some(error) => error.cause(),
+        None if failure.code == exit::NO_NODE => "lost",
+        None => "other",
+    };
+    let so_far = |bytes: &[u8]| {
+        let mut object = output_json(&bytes.to_vec().into());
+        // It may end within a character, and `get` cannot give its bytes later.
+        object["text"] = String::from_utf8_lossy(bytes).into();
+        object
+    };
+    json!({
+        "error": failure.to_string().trim_start_matches("evalmesh: "),
+        "cause": cause,
+        "limit": failure.evaluation.as_ref().and_then(|error| error.limit_name()),
+        "stdout": failure.output.as_ref().map(|output| so_far(&output.stdout)),
+        "stderr": failure.output.as_ref().map(|output| so_far(&output.stderr)),
+    })
+}
+
+fn output_json(payload: &Payload) -> Value {
+    let blob = payload.blob_ref();
+    let text = payload.bytes().and_then(|bytes| std::str::from_utf8(bytes).ok());
+    json!({ "bytes": blob.len, "digest": blob.digest.to_string(), "text": text })
 }

@@ -19,7 +19,10 @@ use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::ContentId;
+use crate::live::OutputSoFar;
+use crate::node::control::calls;
 use crate::node::streams::random_name;
+use crate::placement::Place;
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{Accept, Request, Slot};
 use crate::stream::{Channel, Chunk, Diagnostic, Event, Limits, Profile};
@@ -76,25 +79,37 @@ pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
     Ok(exit::of_program(answer.reply.status))
 }
 
-/// Evaluates a wasm program and prints its standard output and error as they come.
+/// Evaluates a wasm program. If `prints`, its standard output and error are printed as they come;
+/// otherwise a failure has them.
 ///
 /// As in `eval_with_lazy_stdin`, the first attempt has no input, and a program that wants one runs
 /// again. What it has printed is not printed twice.
-pub(crate) async fn run(node: &Host, request: Request) -> Timed {
+pub(crate) async fn run(node: &Host, request: Request, place: Place, prints: bool) -> Timed {
     let ((source, sources), spinner) = (watch::channel(Source::Nowhere), Spinner::default());
     let attempt = async |request: Request| {
         let (started, hashed) = (Stopwatch::start(), request.clone());
+        let session = if place == Place::Here { None } else { Some(random_name()?) };
         let watching = async {
             // A hit should not wait for the program to be hashed once more.
             tokio::time::sleep(WATCH_DELAY).await;
-            if let Ok(Some(found)) = tokio::task::spawn_blocking(move || source_of(&hashed)).await {
+            let finding =
+                move || source_of(&hashed, session, prints && !io::stdout().is_terminal());
+            if let Ok(Some(found)) = tokio::task::spawn_blocking(finding).await {
                 source.send_replace(found);
             }
             std::future::pending().await
         };
-        tokio::select! {
-            answer = spinner.during(node.eval(request)) => Timed::Ok((answer?, started.elapsed())),
+        let asking = async {
+            let Some(session) = session else { return node.eval(request.clone()).await };
+            Ok(node.call(calls::run(session, place, request.clone(), false)).await?.0)
+        };
+        let answer = tokio::select! {
+            answer = spinner.during(asking) => answer,
             never = watching => never,
+        };
+        match answer {
+            Ok(answer) => Ok((answer, started.elapsed())),
+            Err(error) => Err(with_output(node, request, error.into()).await),
         }
     };
     let outcome = async {
@@ -104,12 +119,45 @@ pub(crate) async fn run(node: &Host, request: Request) -> Timed {
         }
         attempt(request.clone().stdin(read_stdin()?)).await
     };
-    print(reading(node, request.options.accept.clone()).events(sources, outcome), &spinner).await
+    let reading = reading(node, request.options.accept.clone());
+    if prints {
+        return print(reading.events(sources, outcome), &spinner).await;
+    }
+    // An answer has its output, so it is not replayed.
+    collect(Reading { reply_of: |_| None, ..reading }.events(sources, outcome)).await
+}
+
+/// Adds what the program of a request had written when it failed.
+pub(crate) async fn with_output(node: &Host, request: Request, mut failure: Failure) -> Failure {
+    if let Some(error) = &failure.evaluation {
+        failure.output = Some(Box::new(node.output_so_far(request, error).await));
+    }
+    failure
+}
+
+/// The outcome of a stream. A failure gets the chunks, since a lost node cannot be asked for them.
+async fn collect(mut events: impl Stream<Item = Event<Chunk, Timed>> + Unpin) -> Timed {
+    let mut seen = OutputSoFar::default();
+    loop {
+        match events.next().await {
+            Some(Event::Chunk(chunk)) => seen.append(chunk.channel, &chunk.data),
+            Some(Event::End(Err(mut failure))) => {
+                if failure.output.as_ref().is_none_or(|kept| kept.len() < seen.len()) {
+                    failure.output = Some(Box::new(seen));
+                }
+                return Err(failure);
+            }
+            Some(Event::End(answer)) => return answer,
+            Some(Event::Started(_) | Event::Diagnostic(_)) => {}
+            None => return Err(EvalError::Closed.into()),
+        }
+    }
 }
 
 /// Where to watch a request. A program's random numbers depend on its input. So one that has drawn
 /// some may print something else in a second attempt, which only a person can make sense of.
-fn source_of(request: &Request) -> Option<Source> {
+/// If `is_exact`, such output is held back.
+fn source_of(request: &Request, session: Option<ContentId>, is_exact: bool) -> Option<Source> {
     let may_read = || {
         let code = request.payloads().next().and_then(Payload::bytes);
         // The imports for that in WASI preview 1 and 2.
@@ -117,10 +165,8 @@ fn source_of(request: &Request) -> Option<Source> {
         code.is_none_or(|code| imports.iter().any(|it| memchr::memmem::find(code, it).is_some()))
     };
     let may_run_again = !request.inputs.contains_key(&Slot::Stdin) && may_read();
-    let is_exact = !io::stdout().is_terminal();
-    Some(if may_run_again && is_exact { Source::Unseeded } else { Source::Node }(
-        request.id().ok()?,
-    ))
+    let name = session.or_else(|| request.id().ok())?;
+    Some(if may_run_again && is_exact { Source::Unseeded } else { Source::Node }(name))
 }
 
 fn reading(node: &Host, accept: Option<Accept>) -> Reading<Timed> {
@@ -156,11 +202,16 @@ async fn print(
     spinner: &Spinner,
 ) -> Timed {
     let mut is_wrong = false;
+    let (mut stdout_len, mut stderr_len) = (0, 0);
     loop {
         match events.next().await {
             Some(Event::Chunk(chunk)) => {
                 spinner.dismiss();
-                print_chunk(&chunk)?;
+                print_chunk(chunk.channel, &chunk.data)?;
+                match chunk.channel {
+                    Channel::Stderr => stderr_len += chunk.data.len(),
+                    _ => stdout_len += chunk.data.len(),
+                }
             }
             Some(Event::Diagnostic(Diagnostic::Mismatch)) => is_wrong = true,
             Some(Event::End(Ok(_))) if is_wrong && !io::stdout().is_terminal() => {
@@ -173,6 +224,19 @@ async fn print(
                 print_outputs(&answer.reply)?;
                 return Ok((answer, took));
             }
+            Some(Event::End(Err(failure))) => {
+                if let Some(output) = &failure.output {
+                    print_chunk(
+                        Channel::Stdout,
+                        output.stdout.get(stdout_len..).unwrap_or_default(),
+                    )?;
+                    print_chunk(
+                        Channel::Stderr,
+                        output.stderr.get(stderr_len..).unwrap_or_default(),
+                    )?;
+                }
+                return Err(failure);
+            }
             Some(Event::End(outcome)) => return outcome,
             // The rest of the output comes from another producer, or with the answer.
             Some(Event::Started(_) | Event::Diagnostic(_)) => {}
@@ -181,18 +245,16 @@ async fn print(
     }
 }
 
-fn print_chunk(chunk: &Chunk) -> Result<(), Failure> {
-    match chunk.channel {
-        Channel::Stdout => print_bytes(&chunk.data),
+fn print_chunk(channel: Channel, data: &[u8]) -> Result<(), Failure> {
+    match channel {
+        Channel::Stdout => print_bytes(data),
         Channel::Stderr => {
             // There is nowhere to report a failure to write to stderr.
-            let _ = io::stderr().write_all(&chunk.data);
+            let _ = io::stderr().write_all(data);
             Ok(())
         }
         // An item is JSON unless it holds bytes or odd numbers.
-        Channel::Item => {
-            crate::cli::print_text(&format!("{}\n", String::from_utf8_lossy(&chunk.data)))
-        }
+        Channel::Item => crate::cli::print_text(&format!("{}\n", String::from_utf8_lossy(data))),
     }
 }
 

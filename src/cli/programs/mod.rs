@@ -15,3 +15,4 @@ pub(super) mod run;
 #[cfg(feature = "wasm")]
 pub(super) mod slots;
 pub(super) mod spinner;
+mod write_back;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::answer::PrintArgs;
+use super::answer::{PrintArgs, failure_json};
 use super::files::{self, Mounts, read_stdin};
 #[cfg(feature = "gpu")]
 use super::gpu;
@@ -25,9 +25,10 @@ use crate::cli::command::{self, Verbosity};
 use crate::cli::map_job::JobArgs;
 use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
-use crate::cli::{Failure, exit, logging, runtime};
+use crate::cli::{Failure, exit, logging, print_bytes, runtime};
 use crate::client::Host;
-use crate::eval::{Answer, Eval};
+use crate::eval::Answer;
+use crate::placement::Place;
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{AnswerFrom, Engine, Name, Program, Request, Slot, Source};
 #[cfg(unix)]
@@ -77,6 +78,9 @@ pub(crate) struct Args {
     /// writes there are written back, but never through symlinks or into `.git`. May be repeated.
     #[arg(long = "dir", value_name = "[NAME=]PATH", help_heading = PROGRAMS)]
     pub(crate) dirs: Vec<String>,
+    /// A directory that the program sees and cannot change. May be repeated.
+    #[arg(long = "dir-ro", value_name = "[NAME=]PATH", help_heading = PROGRAMS)]
+    pub(crate) read_only_dirs: Vec<String>,
     /// A file that the program sees, under its own path or under NAME. May be repeated.
     #[arg(long = "file", value_name = "[NAME=]PATH", help_heading = PROGRAMS)]
     pub(crate) files: Vec<String>,
@@ -94,6 +98,10 @@ pub(crate) struct Args {
     /// A capability of the program, for example `eval` to run other programs. May be repeated.
     #[arg(long = "capability", value_name = "NAME", help_heading = PROGRAMS)]
     capabilities: Vec<Name>,
+    /// Where the program runs on a miss: `anywhere`, `here`, `home`, or the name or id of a member
+    /// [default: here; for `map`, anywhere].
+    #[arg(long, value_name = "WHERE", help_heading = PROGRAMS)]
+    pub(crate) on: Option<String>,
     /// Fail before the program runs if its answer could not be stored on disk.
     #[arg(long, help_heading = PROGRAMS)]
     must_record: bool,
@@ -128,6 +136,8 @@ impl Args {
         let Limits { cpu, memory, output } = self.limits;
         let given = [
             ("--dir", !self.dirs.is_empty()),
+            ("--dir-ro", !self.read_only_dirs.is_empty()),
+            ("--on", self.on.as_deref().is_some_and(|place| place != "here")),
             ("--file", !self.files.is_empty()),
             ("--env", !self.env.is_empty()),
             ("--argv0", self.argv0.is_some()),
@@ -155,10 +165,20 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     if is_native_command(Path::new(&args.command[0])) {
         return run_native(args, None);
     }
+    let result = run_program(args);
+    if let Err(failure) = &result
+        && args.printing.is_json()
+    {
+        print_bytes(format!("{}\n", failure_json(failure)).as_bytes())?;
+    }
+    result
+}
+
+fn run_program(args: &Args) -> Result<u8, Failure> {
     args.refuse_command_options()?;
-    let mounts = files::parse_mounts(&args.dirs)?;
+    let mut mounts = files::parse_mounts(&args.dirs, &args.read_only_dirs)?;
     let (mut request, on_best_device) =
-        build_request(args, &args.command[1..], &args.files, &mounts)?;
+        build_request(args, &args.command[1..], &args.files, &mut mounts)?;
     // Components of our world do not trap with `NoInput`, so their stdin is read up front.
     #[cfg(feature = "wasm")]
     let is_component = |code: &Bytes| crate::evaluator::wasm::exports_evaluate(code);
@@ -168,26 +188,26 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     if code.is_some_and(is_component) && !io::stdin().is_terminal() {
         request = request.stdin(read_stdin()?);
     }
-    let is_live = request.program.engine == Engine::Wasm && !args.printing.is_json();
+    let is_wasm = request.program.engine == Engine::Wasm;
     let (answer, took) = runtime()?.block_on(async {
         let node = args.node.open(&request.capabilities).await?;
         let request = on_device(request, on_best_device, &node).await?;
-        let evaluate = async |input: Option<Bytes>| {
-            let request = request.clone();
-            let request = if let Some(input) = input { request.stdin(input) } else { request };
-            Ok(node.eval(request).await?)
+        let place = match &args.on {
+            Some(name) => node.place_named(name).await?,
+            None => Place::Here,
         };
-        let result = if is_live {
-            live::run(&node, request.clone()).await
+        let result = if is_wasm {
+            live::run(&node, request, place, !args.printing.is_json()).await
         } else {
-            eval_with_lazy_stdin(evaluate).await
+            // A shader has no standard input.
+            eval_with_lazy_stdin(async |_| Ok(node.ask(request.clone()).place(place).await?)).await
         };
         node.close().await;
         #[cfg(feature = "gpu")]
         let result = result.map_err(|failure| gpu::locate(Path::new(&args.command[0]), failure));
         result
     })?;
-    args.printing.show(&answer, took, &mounts, !is_live, &args.node.data)?;
+    args.printing.show(&answer, took, &mounts, !is_wasm, &args.node.data)?;
     Ok(exit::of_program(answer.reply.status))
 }
 
@@ -288,7 +308,7 @@ pub(crate) fn build_request(
     args: &Args,
     program_args: &[OsString],
     files: &[String],
-    mounts: &Mounts,
+    mounts: &mut Mounts,
 ) -> Result<(Request, bool), Failure> {
     let program = Path::new(&args.command[0]);
     #[cfg(feature = "gpu")]
@@ -297,7 +317,8 @@ pub(crate) fn build_request(
         let on_best_device = class == gpu::ClassArg::BestDevice;
         return Ok((apply_args(request, args, program_args, files, mounts)?, on_best_device));
     }
-    let module = std::fs::read(program).map_err(|error| Failure::no_program(program, &error))?;
+    program.metadata().map_err(|error| Failure::no_program(program, &error))?;
+    let module = files::read(program)?;
     let request = Request::new(Program::wasm(module).entry(args.entry.as_str()))
         .timeout(DEFAULT_WASM_TIMEOUT);
     Ok((apply_args(request, args, program_args, files, mounts)?, false))
@@ -309,7 +330,7 @@ fn apply_args(
     args: &Args,
     program_args: &[OsString],
     files: &[String],
-    mounts: &Mounts,
+    mounts: &mut Mounts,
 ) -> Result<Request, Failure> {
     let text = |text: &OsString| {
         text.to_str().map(str::to_owned).ok_or_else(|| {
@@ -332,8 +353,7 @@ fn apply_args(
         // A slot says where the program finds an input. This one is `argv[0]`.
         request = request.input(Slot::Name, name);
     }
-    request = files::add_files(request, files)?;
-    request = mounts.add_inputs(request)?;
+    request = mounts.add_inputs(request, files)?;
     request.capabilities.extend(args.capabilities.iter().cloned());
     let Limits { cpu, memory, output } = args.limits;
     let options = &mut request.options;

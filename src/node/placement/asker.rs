@@ -234,10 +234,7 @@ impl Node {
         let state = self.inner.placement.state();
         match state.dispatcher.workers().find(|(node, ..)| Some(*node) == only) {
             Some((_, offer, _)) if let Some(refusal) = need.unmet_by(offer) => refusal.into(),
-            _ => EvalError::Failed(format!(
-                "the node {} is not a connected member that takes work from this one",
-                only.map(|node| node.short()).unwrap_or_default()
-            )),
+            _ => EvalError::peer_absent(&only.map(|node| node.short()).unwrap_or_default()),
         }
     }
 
@@ -269,9 +266,11 @@ impl Node {
         peer: NodeId,
         request: &Request,
     ) -> Result<(Answer, Report), Failed> {
+        let kept = self.keep_output_on(peer, ticket.id);
         let evaluating = self.evaluate_on_peer(opened, peer, request.clone());
         let evaluated = within(request.options.timeout, evaluating).await;
         let (digest, limits) = evaluated.map_err(|error| (None, error))??;
+        kept.discard();
         self.dispatch(|state| state.dispatcher.release(ticket.number));
         // The id is made here, so the peer cannot answer another question.
         let id =
@@ -319,8 +318,9 @@ impl Node {
             match self.call_peer(peer, name, Op::Wait).await {
                 Outcome::Pending => {}
                 Outcome::Answered(digest, limits) => return Ok((digest, limits)),
-                lost @ (Outcome::Lost | Outcome::Unknown) => {
-                    return Err((Some(Setback::Lost), lost.into_error()));
+                // A peer that does not know the session has restarted.
+                Outcome::Lost | Outcome::Unknown => {
+                    return Err((Some(Setback::Lost), Outcome::Lost.into_error()));
                 }
                 failed => return Err((Some(Setback::Failed), failed.into_error())),
             }

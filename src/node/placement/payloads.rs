@@ -11,10 +11,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
 
 use crate::error::{EvalError, RequestError};
-use crate::id::{ContentId, Digest, NodeId};
+use crate::id::{ContentId, NodeId};
 use crate::limits::MAX_PAYLOAD;
 use crate::node::Node;
 use crate::node::streams::Opened;
+use crate::payload::hashed_once;
 use crate::reply::{BlobRef, Payload};
 use crate::request::{Code, Request};
 use crate::stream::protocol::{Op, Outcome};
@@ -151,8 +152,9 @@ impl Node {
                 }
             }
             let verify = move || {
-                let is_right = bytes.len() as u64 == blob.len && Digest::of(&bytes) == blob.digest;
-                is_right.then(|| bytes.into()).ok_or(EvalError::InputMissing(blob))
+                let bytes = hashed_once(bytes);
+                let is_right = Payload::Inline(bytes.clone()).blob_ref() == blob;
+                is_right.then_some(bytes).ok_or(EvalError::InputMissing(blob))
             };
             self.run_blocking(verify).await
         };
@@ -173,6 +175,7 @@ const ENTRY_BYTES: u64 = 256;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::Digest;
 
     #[test]
     fn the_cache_drops_what_was_used_longest_ago() {

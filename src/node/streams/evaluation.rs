@@ -114,6 +114,9 @@ impl Node {
         let asker = may_nest
             .then(|| Arc::new(NodeAsker { node: self.clone(), id, accept }) as Arc<dyn Asker>);
         let output = live.sink();
+        let keeps_output =
+            request.program.engine == Engine::Wasm && evaluation.0.running.is_shared();
+        let kept = keeps_output.then(|| self.keep_output_here(Arc::clone(live), id));
         // No `timeout`: see `Job::time_limit`.
         let job = Job { id, request, code, inputs, timeout: None, cancel, asker, output };
         let done = move |result: Result<Evaluated, EvalError>| {
@@ -122,6 +125,9 @@ impl Node {
                 && running.live.input.is_none()
             {
                 node.record_timeline(id, running, &evaluated.reply);
+            }
+            if let (Ok(_), Some(kept)) = (&result, kept) {
+                kept.discard();
             }
             drop(evaluation);
             done(result);

@@ -6,6 +6,7 @@
 //! - `evaluation` gives each evaluation of this node a spool, and records its timeline.
 //! - `serve` carries out the operations of readers, here or on the peer that has the stream.
 //! - `session` runs the requests whose stream is not simply named by their id.
+//! - `unanswered` keeps the output of a program that has reached a limit.
 //!
 //! Operations travel between nodes through `node::rpc`. `client::stream_reader` is the other side,
 //! in the caller's process. It turns all that into events.
@@ -13,6 +14,7 @@
 mod evaluation;
 mod serve;
 mod session;
+mod unanswered;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +28,9 @@ use self::evaluation::Running;
 pub(crate) use self::evaluation::timeline_id;
 use self::session::Session;
 pub(super) use self::session::{ANNOUNCEMENT_TIME, Location, Opened};
+use self::unanswered::Unanswered;
+#[cfg(feature = "cli")]
+pub(crate) use self::unanswered::unanswered_name;
 use super::limits::POLL_TIME;
 use super::{Node, Pending, unix_micros};
 use crate::error::{EvalError, Refusal};
@@ -93,6 +98,7 @@ pub(super) struct Streams {
     limits: Limits,
     profiles: Vec<Profile>,
     state: Mutex<State>,
+    unanswered: Unanswered,
     /// Wakes the operations whose stream has not been found yet.
     changed: Notify,
     next_number: AtomicU64,
@@ -112,6 +118,7 @@ impl Streams {
             limits,
             profiles: profiles.unwrap_or_else(|| Profile::ALL.to_vec()),
             state: Mutex::default(),
+            unanswered: Unanswered::default(),
             changed: Notify::new(),
             // So that numbers are not used again after a restart.
             next_number: AtomicU64::new(unix_micros()),

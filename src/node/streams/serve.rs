@@ -41,6 +41,9 @@ impl Node {
                 if is_too_far || !streams.profiles.contains(&cursor.profile) {
                     return Outcome::Refused(cursor.profile.name());
                 }
+                if let Some(outcome) = self.read_unanswered(caller, stream, cursor).await {
+                    return outcome;
+                }
             }
             // Only peers make these, and `node::rpc` answers them.
             Op::Open(..) | Op::Offer | Op::Summary | Op::Read(..) => return Outcome::Unknown,

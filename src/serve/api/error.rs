@@ -5,6 +5,7 @@ use hyper::{Response, StatusCode};
 use serde_json::{Value as Json, json};
 
 use crate::error::EvalError;
+use crate::program_inputs::InputError;
 use crate::serve::door::http::BodyError;
 use crate::serve::door::{Body, http};
 use crate::tools::Miss;
@@ -21,6 +22,8 @@ pub(super) enum ApiError {
     Body(#[from] BodyError),
     #[error(transparent)]
     Missing(Miss),
+    #[error(transparent)]
+    Input(#[from] InputError),
     #[error("{0}")]
     Tape(String),
     #[error("too many calls are open at once")]
@@ -32,12 +35,14 @@ pub(super) enum ApiError {
 impl ApiError {
     fn kind(&self) -> (&'static str, StatusCode) {
         match self {
-            Self::Invalid(_) | Self::Body(BodyError::Incomplete) => {
+            Self::Body(BodyError::TooLarge(_)) | Self::Input(InputError::TooLarge(_)) => {
+                ("too_large", StatusCode::PAYLOAD_TOO_LARGE)
+            }
+            Self::Invalid(_) | Self::Input(_) | Self::Body(BodyError::Incomplete) => {
                 ("invalid", StatusCode::BAD_REQUEST)
             }
             Self::Unauthorized => ("unauthorized", StatusCode::UNAUTHORIZED),
             Self::NotFound(_) => ("not_found", StatusCode::NOT_FOUND),
-            Self::Body(BodyError::TooLarge(_)) => ("too_large", StatusCode::PAYLOAD_TOO_LARGE),
             Self::Missing(_) => ("missing", StatusCode::NOT_FOUND),
             Self::Tape(_) => ("tape", StatusCode::UNPROCESSABLE_ENTITY),
             Self::Busy | Self::Node(_) => ("node", StatusCode::SERVICE_UNAVAILABLE),
@@ -46,6 +51,16 @@ impl ApiError {
 
     pub(super) fn json(&self) -> Json {
         json!({ "kind": self.kind().0, "message": self.to_string() })
+    }
+
+    /// As [`Self::json`], for a program. The kind `node` is released, so a cause stands beside it.
+    pub(super) fn program_json(&self) -> Json {
+        let mut json = self.json();
+        if let Self::Node(error) = self {
+            json["cause"] = error.cause().into();
+            json["limit"] = error.limit_name().into();
+        }
+        json
     }
 
     pub(super) fn event(&self) -> Bytes {

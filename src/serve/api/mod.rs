@@ -8,6 +8,7 @@
 
 mod calls;
 mod claims;
+mod data;
 mod error;
 mod programs;
 mod secrets;
@@ -23,7 +24,9 @@ use serde_json::json;
 use self::calls::{Asked, Calls};
 use self::claims::Commit;
 use self::error::ApiError;
+use self::programs::Programs;
 use crate::client::Host;
+use crate::program_inputs::FileCache;
 use crate::serve::door::{Body, Purpose, http};
 use crate::serve::tally::Tally;
 
@@ -42,11 +45,17 @@ pub(crate) struct Api {
     host: Host,
     secret: [u8; 32],
     calls: Arc<Calls>,
+    files: Arc<FileCache>,
 }
 
 impl Api {
     pub(crate) fn new(host: Host, secret: [u8; 32], tally: Tally) -> Self {
-        Self { calls: Arc::new(Calls::new(host.clone(), tally)), host, secret }
+        Self {
+            calls: Arc::new(Calls::new(host.clone(), tally)),
+            host,
+            secret,
+            files: Arc::default(),
+        }
     }
 
     /// Answers a request whose path begins with [`PREFIX`].
@@ -81,8 +90,16 @@ impl Api {
                 result.value.attach(attachments);
                 self.calls.claims.get(id)?.commit(result)
             }
-            (&Method::POST, ["programs"]) => programs::run(&self.host, parse(body).await?).await,
-            (&Method::POST, ["map"]) => programs::map(&self.host, parse(body).await?).await,
+            (&Method::POST, [route @ ("programs" | "map")]) => {
+                let (asked, attachments) = parse_attached(&head.headers, body).await?;
+                let programs = Arc::new(Programs {
+                    host: self.host.clone(),
+                    files: Arc::clone(&self.files),
+                    attachments,
+                    takes_attachments: head.headers.contains_key(ATTACHMENTS),
+                });
+                if *route == "map" { programs.map(asked).await } else { programs.run(asked).await }
+            }
             (&Method::GET, ["status"]) => {
                 let node = self.host.status().await?.node.to_string();
                 let status = json!({ "version": env!("CARGO_PKG_VERSION"), "node": node });

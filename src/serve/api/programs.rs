@@ -1,26 +1,28 @@
 //! Wasm programs, one at a time or over many inputs.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::calls::origin_name;
+use super::data::{Data, EventWriter};
 use super::{ApiError, Responded};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
+use crate::placement::Place;
+use crate::program_inputs::{Complete, FileCache, Inputs, file_name};
 use crate::reply::{Payload, Status};
-use crate::request::{Program, Request};
+use crate::request::mounts::Access;
+use crate::request::{Program, Request, Slot, Source};
 use crate::serve::door::http;
 use crate::stream::{Channel, Diagnostic, Event};
-use crate::tools::Any;
 
 /// As in `evalmesh run`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_hours(24);
@@ -35,7 +37,15 @@ pub(super) struct Asked {
     #[serde(default)]
     env: BTreeMap<String, String>,
     stdin: Option<Data>,
+    #[serde(default)]
+    files: BTreeMap<String, Content>,
+    #[serde(default)]
+    dirs: BTreeMap<String, PathBuf>,
     timeout: Option<f64>,
+    cpu: Option<f64>,
+    memory: Option<u64>,
+    output: Option<u64>,
+    on: Option<String>,
     #[serde(default)]
     inputs: Vec<Input>,
 }
@@ -47,133 +57,216 @@ struct Input {
     #[serde(default)]
     args: Vec<String>,
     stdin: Option<Data>,
+    #[serde(default)]
+    files: BTreeMap<String, Content>,
 }
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a string or {\"$bytes\": BASE64}")]
-enum Data {
-    Text(String),
-    Bytes {
-        #[serde(rename = "$bytes")]
-        base64: String,
-    },
+#[serde(untagged, expecting = "expected a string, {\"$bytes\": BASE64} or {\"path\": PATH}")]
+enum Content {
+    Given(Data),
+    Of { path: PathBuf },
 }
 
-impl Data {
-    fn bytes(self) -> Result<Bytes, ApiError> {
-        match self {
-            Self::Text(text) => Ok(text.into()),
-            Self::Bytes { base64 } => BASE64_STANDARD
-                .decode(base64)
-                .map(Bytes::from)
-                .map_err(|error| ApiError::Invalid(format!("`$bytes` is not base64: {error}"))),
+/// What all programs of one request to the API share.
+pub(super) struct Programs {
+    pub(super) host: Host,
+    pub(super) files: Arc<FileCache>,
+    pub(super) attachments: Vec<Bytes>,
+    pub(super) takes_attachments: bool,
+}
+
+impl Programs {
+    pub(super) async fn run(self: Arc<Self>, asked: Asked) -> Responded {
+        if !asked.inputs.is_empty() {
+            return Err(ApiError::Invalid("`inputs` belong to /v1/map".to_owned()));
         }
-    }
-}
-
-impl Asked {
-    async fn request(self) -> Result<(Request, Vec<Input>), ApiError> {
-        let module = match self.module {
-            Data::Text(path) => read_module(path.into()).await?,
-            bytes @ Data::Bytes { .. } => bytes.bytes()?,
+        let place = match &asked.on {
+            Some(name) => self.host.place_named(name).await?,
+            None => Place::Here,
         };
-        let timeout = self.timeout.map_or(Ok(DEFAULT_TIMEOUT), Duration::try_from_secs_f64);
-        let timeout = timeout.map_err(|error| ApiError::Invalid(format!("`timeout`: {error}")))?;
-        let stdin = self.stdin.map(Data::bytes).transpose()?.unwrap_or_default();
-        let program = Program::wasm(module).entry(self.entry.unwrap_or_default());
-        let mut request = Request::new(program).timeout(timeout).stdin(stdin);
-        request.args = self.args;
-        let request = self.env.into_iter().fold(request, |it, (name, value)| it.env(name, value));
-        Ok((request, self.inputs))
+        let Complete { request, warnings } = self.blocking(|it| it.request(asked)).await?;
+        let events = self.host.ask(request.clone()).place(place).stream();
+        let request = Arc::new(request);
+        let events = events.then(move |event| {
+            let (programs, request) = (Arc::clone(&self), Arc::clone(&request));
+            async move { programs.event(event, &request).await }
+        });
+        Ok(http::events(
+            stream::iter(warning_events(&warnings)).chain(events.flat_map(stream::iter)),
+        ))
     }
-}
 
-async fn read_module(path: PathBuf) -> Result<Bytes, ApiError> {
-    let unreadable =
-        |why: String| ApiError::Invalid(format!("cannot read {}: {why}", path.display()));
-    if path.is_relative() {
-        return Err(unreadable("the path must be absolute".to_owned()));
+    async fn event(&self, event: Event, request: &Request) -> Vec<Bytes> {
+        let mut writer = EventWriter::new(self.takes_attachments);
+        let (name, data) = match event {
+            Event::Chunk(chunk) => {
+                let channel = if chunk.channel == Channel::Stderr { "stderr" } else { "stdout" };
+                ("chunk", json!({ "channel": channel, "data": writer.bytes(chunk.data) }))
+            }
+            Event::Diagnostic(Diagnostic::Mismatch) => ("restart", json!({})),
+            Event::End(answer) => match self.outcome(answer, request, &mut writer).await {
+                Ok(end) => ("end", end),
+                Err(error) => ("error", error),
+            },
+            Event::Started(_) | Event::Diagnostic(_) => return Vec::new(),
+        };
+        writer.finish(name, data)
     }
-    // A pipe or a device may never end.
-    if tokio::fs::metadata(&path).await.is_ok_and(|metadata| !metadata.is_file()) {
-        return Err(unreadable("it is not a file".to_owned()));
-    }
-    tokio::fs::read(&path).await.map(Bytes::from).map_err(|error| unreadable(error.to_string()))
-}
 
-pub(super) async fn run(host: &Host, asked: Asked) -> Responded {
-    let (request, inputs) = asked.request().await?;
-    if !inputs.is_empty() {
-        return Err(ApiError::Invalid("`inputs` belong to /v1/map".to_owned()));
+    pub(super) async fn map(self: Arc<Self>, mut asked: Asked) -> Responded {
+        let inputs = std::mem::take(&mut asked.inputs);
+        let place = self.host.place_named(asked.on.as_deref().unwrap_or("anywhere")).await?;
+        let Complete { request, warnings } = self.blocking(|it| it.request(asked)).await?;
+        let host = self.host.clone();
+        let start = move |input| Arc::clone(&self).job(request.clone(), input, place);
+        let results = host.in_order(inputs, start, |error| Err(error.into()));
+        let results = results.enumerate().flat_map(|(index, result)| {
+            let (writer, mut data) = result.unwrap_or_else(|error| {
+                (EventWriter::new(false), json!({ "error": error.program_json() }))
+            });
+            data["index"] = index.into();
+            stream::iter(writer.finish("result", data))
+        });
+        let end = stream::iter([http::event("end", &json!({}))]);
+        Ok(http::events(stream::iter(warning_events(&warnings)).chain(results).chain(end)))
     }
-    let (events, host) = (host.ask(request).stream(), host.clone());
-    Ok(http::events(events.filter_map(move |event| {
-        let host = host.clone();
-        async move {
-            Some(match event {
-                Event::Chunk(chunk) => {
-                    let channel =
-                        if chunk.channel == Channel::Stderr { "stderr" } else { "stdout" };
-                    let data = Any::bytes(&chunk.data);
-                    http::event("chunk", &json!({ "channel": channel, "data": data }))
+
+    /// Runs one input of a map. Its files are read only now, so that few are in memory at once.
+    async fn job(
+        self: Arc<Self>,
+        common: Request,
+        input: Input,
+        place: Place,
+    ) -> Result<(EventWriter, Json), ApiError> {
+        let request = self.blocking(|it| it.with_input(common, input)).await?;
+        let answer = self.host.ask(request.clone()).place(place).await;
+        let mut writer = EventWriter::new(self.takes_attachments);
+        let outcome = self.outcome(answer, &request, &mut writer).await;
+        Ok((writer, outcome.unwrap_or_else(|error| json!({ "error": error }))))
+    }
+
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let programs = Arc::clone(self);
+        self.host.blocking(move || work(&programs)).await?
+    }
+
+    fn request(&self, asked: Asked) -> Result<Complete, ApiError> {
+        let module = match asked.module {
+            Data::Text(path) => self.files.read(absolute(Path::new(&path))?)?,
+            bytes => bytes.bytes(&self.attachments)?,
+        };
+        let program = Program::wasm(module).entry(asked.entry.unwrap_or_default());
+        let timeout = seconds("timeout", asked.timeout)?.unwrap_or(DEFAULT_TIMEOUT);
+        let mut request = Request::new(program).timeout(timeout).stdin(Bytes::new());
+        request.env = asked.env;
+        request.options.cpu = seconds("cpu", asked.cpu)?;
+        request.options.memory = asked.memory;
+        request.options.output = asked.output;
+        let mut inputs = Inputs::new(request);
+        for (name, path) in &asked.dirs {
+            inputs.add_directory(name, absolute(path)?, Access::ReadOnly)?;
+        }
+        let Complete { request, warnings } = self.read(inputs)?;
+        let input = Input { args: asked.args, stdin: asked.stdin, files: asked.files };
+        Ok(Complete { request: self.with_input(request, input)?, warnings })
+    }
+
+    fn with_input(&self, mut request: Request, input: Input) -> Result<Request, ApiError> {
+        request.args.extend(input.args);
+        if let Some(stdin) = input.stdin {
+            request = request.stdin(stdin.bytes(&self.attachments)?);
+        }
+        let mut paths = Vec::new();
+        for (name, content) in input.files {
+            match content {
+                Content::Given(data) => {
+                    let source = Source::Payload(data.bytes(&self.attachments)?.into());
+                    request = request.input(Slot::File(file_name(&name)?), source);
                 }
-                Event::Diagnostic(Diagnostic::Mismatch) => http::event("restart", &json!({})),
-                Event::End(answer) => match described(&host, answer).await {
-                    Ok(end) => http::event("end", &end),
-                    Err(error) => error.event(),
-                },
-                Event::Started(_) | Event::Diagnostic(_) => return None,
-            })
+                Content::Of { path } => paths.push((name, path)),
+            }
         }
-    })))
-}
+        let mut inputs = Inputs::new(request);
+        for (name, path) in paths {
+            inputs.add_file(&name, absolute(&path)?)?;
+        }
+        Ok(self.read(inputs)?.request)
+    }
 
-pub(super) async fn map(host: &Host, asked: Asked) -> Responded {
-    let (common, inputs) = asked.request().await?;
-    let request = |Input { args, stdin }: Input| {
-        let mut request = common.clone();
-        request.args.extend(args);
-        Ok(match stdin {
-            Some(stdin) => request.stdin(stdin.bytes()?),
-            None => request,
+    fn read(&self, inputs: Inputs) -> Result<Complete, ApiError> {
+        Ok(inputs.read(|path, found| self.files.read_found(path, found))?)
+    }
+
+    /// Describes an answer, or else an error with the output so far.
+    async fn outcome(
+        &self,
+        answer: Result<Answer, EvalError>,
+        request: &Request,
+        writer: &mut EventWriter,
+    ) -> Result<Json, Json> {
+        let error = match answer {
+            Ok(answer) => {
+                return self.described(answer, writer).await.map_err(|it| it.program_json());
+            }
+            Err(error) => error,
+        };
+        let output = self.host.output_so_far(request.clone(), &error).await;
+        let mut described = ApiError::from(error).program_json();
+        described["stdout"] = writer.bytes(output.stdout.into());
+        described["stderr"] = writer.bytes(output.stderr.into());
+        Err(described)
+    }
+
+    async fn described(&self, answer: Answer, writer: &mut EventWriter) -> Result<Json, ApiError> {
+        let Answer { id, reply, origin, .. } = answer;
+        let (status, trap) = match reply.status {
+            Status::Exit(code) => (Some(code), None),
+            Status::Trap(trap) => (None, Some(trap.to_string())),
+        };
+        let stdout = writer.bytes(self.output(reply.stdout.as_ref()).await?);
+        let stderr = writer.bytes(self.output(reply.stderr.as_ref()).await?);
+        let mut files = Vec::new();
+        for file in reply.written_files() {
+            let data = writer.bytes(self.output(Some(&file.data)).await?);
+            files.push(json!({ "path": file.path.as_str(), "data": data }));
+        }
+        Ok(json!({
+            "status": status, "trap": trap, "stdout": stdout, "stderr": stderr, "written": files,
+            "origin": origin_name(origin), "id": id.to_string(),
+        }))
+    }
+
+    async fn output(&self, payload: Option<&Payload>) -> Result<Bytes, EvalError> {
+        Ok(match payload {
+            None => Bytes::new(),
+            Some(Payload::Inline(bytes)) => bytes.clone(),
+            Some(Payload::Stored(blob)) => {
+                let mut bytes = Vec::new();
+                self.host.copy_payload(*blob, &mut bytes).await?;
+                bytes.into()
+            }
         })
-    };
-    let requests = inputs.into_iter().map(request).collect::<Result<Vec<_>, ApiError>>()?;
-    let (answers, host) = (host.map(requests), host.clone());
-    let results = answers.enumerate().then(move |(index, placed)| {
-        let host = host.clone();
-        async move {
-            let result = described(&host, placed.map(|(answer, _)| answer)).await;
-            let mut result = result.unwrap_or_else(|error| json!({ "error": error.json() }));
-            result["index"] = index.into();
-            http::event("result", &result)
-        }
-    });
-    Ok(http::events(results.chain(stream::iter([http::event("end", &json!({}))]))))
+    }
 }
 
-async fn described(host: &Host, answer: Result<Answer, EvalError>) -> Result<Json, ApiError> {
-    let Answer { id, reply, origin, .. } = answer?;
-    let (status, trap) = match reply.status {
-        Status::Exit(code) => (Some(code), None),
-        Status::Trap(trap) => (None, Some(trap.to_string())),
-    };
-    let (stdout, stderr) = (output(host, reply.stdout).await?, output(host, reply.stderr).await?);
-    let (origin, id) = (origin_name(origin), id.to_string());
-    Ok(json!({
-        "status": status, "trap": trap, "stdout": stdout, "stderr": stderr,
-        "origin": origin, "id": id,
-    }))
+fn warning_events(warnings: &[String]) -> Vec<Bytes> {
+    warnings.iter().map(|it| http::event("warning", &json!({ "message": it }))).collect()
 }
 
-async fn output(host: &Host, payload: Option<Payload>) -> Result<Json, EvalError> {
-    Ok(match payload {
-        None => Any::bytes(&[]),
-        Some(Payload::Inline(bytes)) => Any::bytes(&bytes),
-        Some(Payload::Stored(blob)) => {
-            let mut bytes = Vec::new();
-            host.copy_payload(blob, &mut bytes).await?;
-            Any::bytes(&bytes)
-        }
-    })
+/// The node's working directory is not the client's.
+fn absolute(path: &Path) -> Result<&Path, ApiError> {
+    if path.is_relative() {
+        let why = format!("cannot read {}: the path must be absolute", path.display());
+        return Err(ApiError::Invalid(why));
+    }
+    Ok(path)
+}
+
+pub(super) fn seconds(field: &str, value: Option<f64>) -> Result<Option<Duration>, ApiError> {
+    let parsed = value.map(Duration::try_from_secs_f64).transpose();
+    parsed.map_err(|error| ApiError::Invalid(format!("`{field}`: {error}")))
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::MAX_FRAMES_IN_FLIGHT;
 use super::{Channel, Fault, Limit, Metadata, Profile, Stats};
-use crate::error::{EvalError, Refusal, RequestError};
+use crate::error::{EvalError, PEER_SILENT, Refusal, RequestError};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_INPUTS, at_most};
 use crate::payload::{BlobRef, Payload};
@@ -141,9 +141,9 @@ impl Outcome {
         EvalError::Failed(match self {
             Self::Refused(name) => return Refusal::Capability(name.to_string()).into(),
             // It may be a peer's text.
-            Self::Failed(why) => why.replace(char::is_control, " "),
+            Self::Failed(why) => return EvalError::from_peer(&why),
             Self::Unknown => "the stream has ended, or is unknown".to_owned(),
-            Self::Lost => "the other node does not respond".to_owned(),
+            Self::Lost => PEER_SILENT.to_owned(),
             Self::Busy => "the other node has no free job".to_owned(),
             _ => "unexpected response about a stream".to_owned(),
         })

@@ -10,8 +10,17 @@ The first call finds or starts the background node.
 from ._call import Call
 from ._codecs import register_type
 from ._definition import Answer, Options, Policy
-from ._errors import CacheWarning, Error, Missing, Unavailable
-from ._programs import Input, Output, map, run
+from ._errors import (
+    CacheWarning,
+    Error,
+    LimitExceeded,
+    Missing,
+    NodeLost,
+    ProgramError,
+    Trap,
+    Unavailable,
+)
+from ._programs import Input, Output, amap, arun, map, run
 from ._tool import Tool, tool
 
 __all__ = [
@@ -20,12 +29,18 @@ __all__ = [
     "Call",
     "Error",
     "Input",
+    "LimitExceeded",
     "Missing",
+    "NodeLost",
     "Options",
     "Output",
     "Policy",
+    "ProgramError",
     "Tool",
+    "Trap",
     "Unavailable",
+    "amap",
+    "arun",
     "map",
     "register_type",
     "run",

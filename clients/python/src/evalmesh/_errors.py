@@ -26,11 +26,38 @@ class Unresponsive(Unavailable):
     """The node's process exists, and does not run."""
 
 
+class ProgramError(Error):
+    """A program did not run to its end. `stdout` and `stderr` are what it had written by then."""
+
+    stdout: bytes = b""
+    stderr: bytes = b""
+
+
+class LimitExceeded(ProgramError):
+    """The program was stopped at a `limit`, such as `timeout`, `cpu`, `memory` or `output`."""
+
+    limit: str = ""
+
+
+class Trap(ProgramError):
+    """The program crashed, as it would on every machine."""
+
+
+class NodeLost(ProgramError, Unavailable):
+    """The node that was to run the program has ended, or cannot be reached."""
+
+
 class CacheWarning(UserWarning):
     """A call is not cached, or may share its answers with another function."""
 
 
 def from_json(error: dict[str, Any]) -> Error:
+    if error.get("cause") == "limit":
+        exceeded = LimitExceeded(error["message"], error["kind"])
+        exceeded.limit = error["limit"]
+        return exceeded
+    if error.get("cause") == "lost":
+        return NodeLost(error["message"], error["kind"])
     return (Missing if error["kind"] == "missing" else Error)(error["message"], error["kind"])
 
 

@@ -186,9 +186,10 @@ class Connection:
         if not text:  # a comment
             return await self.event()
         name, data = name.removeprefix("event:").strip(), json.loads(text)
-        if name == "end" and "attachments" in data:
+        # The data of an item is the user's.
+        if name != "item" and "attachments" in data:
             attachments = [await self._read_attachment(it) for it in data["attachments"]]
-            data["value"] = _attach(data["value"], attachments)
+            data = _attach(data, attachments)
         return name, data
 
     async def json(self) -> Any:

@@ -3,15 +3,19 @@
 import contextlib
 import dataclasses
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 from . import _node
-from ._errors import Error, from_json
-from ._http import finish
-from ._values import encode, to_json, untag
+from ._errors import Error, NodeLost, ProgramError, Trap, Unavailable, from_json, warn_once
+from ._http import Connection, finish
+from ._values import untag
 
 Module = str | os.PathLike[str] | bytes
+Files = Mapping[str, str | bytes | os.PathLike[str]]
+"""By their names in the program. A `str` is the content, and a `Path` names a file here."""
+Directories = Mapping[str, str | os.PathLike[str]]
+OnOutput = Callable[[Literal["stdout", "stderr"], bytes], object]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -21,6 +25,8 @@ class Input:
     args: Sequence[str] = ()
     """Appended to the common arguments."""
     stdin: str | bytes = b""
+    files: Files = dataclasses.field(default_factory=dict, hash=False)
+    """Added to the common files."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -34,6 +40,8 @@ class Output:
     stderr: bytes
     origin: str
     id: str | None
+    files: dict[str, bytes] = dataclasses.field(default_factory=dict, hash=False)
+    """The files that the program has created or changed, by their names without a leading `/`."""
 
 
 def run(
@@ -43,20 +51,49 @@ def run(
     stdin: str | bytes = b"",
     env: Mapping[str, str] | None = None,
     entry: str | None = None,
+    files: Files | None = None,
+    dirs: Directories | None = None,
     timeout: float | None = None,
-    on_output: Callable[[Literal["stdout", "stderr"], bytes], object] | None = None,
+    cpu: float | None = None,
+    memory: int | None = None,
+    output: int | None = None,
+    on: str | None = None,
+    check: bool = False,
+    on_output: OnOutput | None = None,
 ) -> Output:
     """Runs a wasm program, given as a path or as bytes, unless its outcome is cached.
 
-    `on_output` gets the output while it is written.
+    The program sees copies of `files`, and `dirs` read-only. Beyond `timeout` or `cpu` seconds, or
+    `memory` or `output` bytes, `LimitExceeded` is raised. `on` is the machine that computes a miss.
+    With `check`, a trap raises `Trap`; an exit status never raises. `on_output` gets the output
+    while it is written.
     """
-    request = _request(module, args, env, entry, timeout) | {"stdin": encode(stdin)}
-    for name, data in _events("/v1/programs", request):
-        if name == "restart" and on_output:
-            raise Error("the output so far is void, because its producer has failed")
-        if name == "chunk" and on_output:
-            on_output(data["channel"], untag(data["data"]))
-    return _output(data)
+    request = _request(module, args, env, files, dirs)
+    request |= _given(entry=entry, timeout=timeout, cpu=cpu, memory=memory, output=output, on=on)
+    return finish(_run(request | {"stdin": _data(stdin)}, check, on_output, blocking=True))
+
+
+async def arun(
+    module: Module,
+    args: Sequence[str] = (),
+    *,
+    stdin: str | bytes = b"",
+    env: Mapping[str, str] | None = None,
+    entry: str | None = None,
+    files: Files | None = None,
+    dirs: Directories | None = None,
+    timeout: float | None = None,
+    cpu: float | None = None,
+    memory: int | None = None,
+    output: int | None = None,
+    on: str | None = None,
+    check: bool = False,
+    on_output: OnOutput | None = None,
+) -> Output:
+    """As `run`, for asyncio. Cancelling it stops the program, unless others wait for it."""
+    request = _request(module, args, env, files, dirs)
+    request |= _given(entry=entry, timeout=timeout, cpu=cpu, memory=memory, output=output, on=on)
+    return await _run(request | {"stdin": _data(stdin)}, check, on_output, blocking=False)
 
 
 def map(
@@ -66,54 +103,185 @@ def map(
     *,
     env: Mapping[str, str] | None = None,
     entry: str | None = None,
+    files: Files | None = None,
+    dirs: Directories | None = None,
     timeout: float | None = None,
+    cpu: float | None = None,
+    memory: int | None = None,
+    output: int | None = None,
+    on: str | None = None,
+    check: bool = False,
 ) -> Iterator[Output | Error]:
     """Runs a wasm program for each input, on the idle members of the fleet.
 
-    Yields the outcomes in order, with an `Error` in the place of an input that has none.
+    Yields the outcomes in order, with an `Error` in the place of an input that has none. The
+    options are those of `run`.
     """
-    request = _request(module, args, env, entry, timeout)
-    request["inputs"] = [{"args": _list(it.args), "stdin": encode(it.stdin)} for it in inputs]
-    for name, data in _events("/v1/map", request):
+    request = _request(module, args, env, files, dirs)
+    request |= _given(entry=entry, timeout=timeout, cpu=cpu, memory=memory, output=output, on=on)
+    request["inputs"] = [_input(it) for it in inputs]
+    with contextlib.closing(finish(start("/v1/map", request, blocking=True))) as response:
+        while result := finish(_next_result(response, check)):
+            yield result
+
+
+async def amap(
+    module: Module,
+    inputs: Iterable[Input],
+    args: Sequence[str] = (),
+    *,
+    env: Mapping[str, str] | None = None,
+    entry: str | None = None,
+    files: Files | None = None,
+    dirs: Directories | None = None,
+    timeout: float | None = None,
+    cpu: float | None = None,
+    memory: int | None = None,
+    output: int | None = None,
+    on: str | None = None,
+    check: bool = False,
+) -> AsyncIterator[Output | Error]:
+    """As `map`, for asyncio."""
+    request = _request(module, args, env, files, dirs)
+    request |= _given(entry=entry, timeout=timeout, cpu=cpu, memory=memory, output=output, on=on)
+    request["inputs"] = [_input(it) for it in inputs]
+    with contextlib.closing(await start("/v1/map", request, blocking=False)) as response:
+        while result := await _next_result(response, check):
+            yield result
+
+
+async def start(path: str, request: dict[str, Any], blocking: bool) -> Connection:
+    """Sends the request of a program. The caller closes the response."""
+    try:
+        return await _node.post(path, request, blocking)
+    except Unavailable as error:
+        raise NodeLost(str(error)) from error
+
+
+async def next_event(response: Connection) -> tuple[str, Any]:
+    """The next event of a program, apart from warnings and errors. The last one is `end`."""
+    while True:
+        try:
+            name, data = await response.event()
+        except Unavailable as error:
+            raise NodeLost(str(error)) from error
+        if name == "error":
+            raise _error(data)
+        if name == "end":
+            await response.drain()
+        if name != "warning":
+            return name, data
+        warn_once(data["message"])
+
+
+async def _run(
+    request: dict[str, Any], check: bool, on_output: OnOutput | None, blocking: bool
+) -> Output:
+    seen = {"stdout": bytearray(), "stderr": bytearray()}
+    with contextlib.closing(await start("/v1/programs", request, blocking)) as response:
+        name = ""
+        while name != "end":
+            try:
+                name, data = await next_event(response)
+            except ProgramError as error:
+                # A node that is lost cannot say what the program had written.
+                error.stdout = max(error.stdout, bytes(seen["stdout"]), key=len)
+                error.stderr = max(error.stderr, bytes(seen["stderr"]), key=len)
+                raise
+            if name == "restart" and on_output:
+                raise Error("the output so far is void, because its producer has failed")
+            if name == "chunk":
+                chunk = untag(data["data"])
+                seen[data["channel"]] += chunk
+                if on_output:
+                    on_output(data["channel"], chunk)
+    outcome = _outcome(data, check)
+    if isinstance(outcome, Trap):
+        raise outcome
+    return outcome
+
+
+async def _next_result(response: Connection, check: bool) -> Output | Error | None:
+    """`None` after the last one."""
+    while True:
+        name, data = await next_event(response)
+        if name == "end":
+            return None
         if name == "result":
-            yield from_json(data["error"]) if "error" in data else _output(data)
+            return _error(data["error"]) if "error" in data else _outcome(data, check)
+
+
+def _outcome(data: dict[str, Any], check: bool) -> Output | Trap:
+    stdout, stderr = untag(data["stdout"]), untag(data["stderr"])
+    if check and data["trap"] is not None:
+        trap = Trap(f"trap: {data['trap']}", "trap")
+        trap.stdout, trap.stderr = stdout, stderr
+        return trap
+    files = {file["path"]: untag(file["data"]) for file in data.get("written", ())}
+    return Output(data["status"], data["trap"], stdout, stderr, data["origin"], data["id"], files)
+
+
+def _error(data: dict[str, Any]) -> Error:
+    error = from_json(data)
+    if isinstance(error, ProgramError) and "stdout" in data:
+        error.stdout, error.stderr = untag(data["stdout"]), untag(data["stderr"])
+    return error
 
 
 def _request(
     module: Module,
     args: Sequence[str],
     env: Mapping[str, str] | None,
-    entry: str | None,
-    timeout: float | None,
+    files: Files | None,
+    dirs: Directories | None,
 ) -> dict[str, Any]:
-    request = {
-        "module": encode(module) if isinstance(module, bytes) else os.path.abspath(module),
-        "args": _list(args),
-        "env": dict(env or {}),
-        "entry": entry,
-        "timeout": timeout,
-    }
-    return {name: value for name, value in request.items() if value is not None}
+    return _given(
+        module=module if isinstance(module, bytes) else _absolute(module),
+        args=_list(args),
+        env=dict(env or {}),
+        files=_by_name("files", files, _content),
+        dirs=_by_name("dirs", dirs, _absolute),
+    )
+
+
+def _input(it: Input) -> dict[str, Any]:
+    files = _by_name("files", it.files, _content)
+    return _given(args=_list(it.args), stdin=_data(it.stdin), files=files)
+
+
+def _given(**fields: Any) -> dict[str, Any]:
+    """Leaves out what is `None`, since a node refuses the fields that it does not know."""
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _by_name(
+    option: str, values: Mapping[str, Any] | None, convert: Callable[[Any], Any]
+) -> dict[str, Any] | None:
+    if not values:
+        return None
+    if not isinstance(values, Mapping):
+        raise TypeError(f"`{option}` must be a dictionary whose keys are the names in the program")
+    return {os.fspath(name): convert(value) for name, value in values.items()}
+
+
+def _content(file: str | bytes | os.PathLike[str]) -> Any:
+    return {"path": _absolute(file)} if isinstance(file, os.PathLike) else _data(file)
+
+
+def _data(data: str | bytes) -> bytes:
+    if isinstance(data, str):
+        return data.encode()
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise TypeError(f"expected text or bytes, not {type(data).__name__}")
+    return bytes(data)
+
+
+def _absolute(path: str | os.PathLike[str]) -> str:
+    # Not `abspath`, which takes `link/..` for the directory of the link.
+    return os.fspath(path) if os.path.isabs(path) else os.path.join(os.getcwd(), path)
 
 
 def _list(args: Sequence[str]) -> list[str]:
     if isinstance(args, str):
         raise TypeError("`args` must be a list of strings")
     return list(args)
-
-
-def _events(path: str, request: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """The events up to and including `end`."""
-    with contextlib.closing(finish(_node.post(path, to_json(request), blocking=True))) as response:
-        name = ""
-        while name != "end":
-            name, data = finish(response.event())
-            if name == "error":
-                raise from_json(data)
-            yield name, data
-        finish(response.drain())
-
-
-def _output(data: dict[str, Any]) -> Output:
-    stdout, stderr = untag(data["stdout"]), untag(data["stderr"])
-    return Output(data["status"], data["trap"], stdout, stderr, data["origin"], data["id"])

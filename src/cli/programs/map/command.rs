@@ -37,7 +37,7 @@ pub(super) struct Commands {
 
 impl Commands {
     pub(super) async fn new(args: &MapArgs, mut words: Vec<String>) -> Result<Self, Failure> {
-        if args.stdin.is_some() || args.on.as_deref().is_some_and(|place| place != "here") {
+        if args.stdin.is_some() || args.run.on.as_deref().is_some_and(|place| place != "here") {
             let message = "--on and --stdin are for wasm and GPU programs, and this is a command";
             return Err(Failure::new(exit::USAGE, message, "native commands always run here"));
         }

@@ -20,9 +20,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc};
 
+use super::answer::failure_json;
 use super::run;
 use crate::cli::map_job::JobArgs;
 use crate::cli::output::print_if_open;
@@ -49,10 +50,6 @@ pub(crate) struct MapArgs {
     /// Start no more jobs once one has failed.
     #[arg(long)]
     halt: bool,
-    /// Where programs run: `anywhere`, `here`, `home`, or the name or id of a member [default:
-    /// anywhere].
-    #[arg(long, value_name = "WHERE")]
-    on: Option<String>,
     /// A file that a program gets as its standard input.
     #[arg(long, value_name = "PATH")]
     stdin: Option<String>,
@@ -258,7 +255,7 @@ fn print(args: &MapArgs, input: &str, job: Result<Job, Failure>) -> Result<bool,
     };
     if args.run.printing.is_json() {
         let mut line = job.map_or_else(
-            |_| json!({ "error": failure }),
+            |failure| failure_json(&failure),
             |Job { mut json, is_cached, .. }| {
                 json["cached"] = is_cached.into();
                 json

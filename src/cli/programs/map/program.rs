@@ -16,7 +16,7 @@ use crate::cli::Failure;
 use crate::cli::programs::answer::{answer_json, data};
 use crate::cli::programs::files;
 use crate::cli::programs::files::Mounts;
-use crate::cli::programs::run;
+use crate::cli::programs::{live, run};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
@@ -25,7 +25,7 @@ use crate::id::NodeId;
 use crate::live::tasks_for;
 use crate::node::control::{CallError, ClientError, calls};
 use crate::node::streams::random_name;
-use crate::placement::{Place, Report, find_node};
+use crate::placement::{Place, Report};
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::Request;
 
@@ -54,8 +54,8 @@ impl<'a> Programs<'a> {
         let is_used = arguments.iter().chain(&args.stdin).any(|text| has_placeholder(text));
         arguments.extend((!is_used && files.is_empty()).then(|| "{}".to_owned()));
         args.run.refuse_command_options()?;
-        let mounts = files::parse_mounts(&args.run.dirs)?;
-        let (request, on_best_device) = run::build_request(&args.run, &[], &shared, &mounts)?;
+        let mut mounts = files::parse_mounts(&args.run.dirs, &args.run.read_only_dirs)?;
+        let (request, on_best_device) = run::build_request(&args.run, &[], &shared, &mut mounts)?;
         let node = args.run.node.open(&request.capabilities).await?;
         let mut request = run::on_device(request, on_best_device, &node).await?;
         let mut stored = Vec::new();
@@ -70,12 +70,7 @@ impl<'a> Programs<'a> {
         }
         let workers = node.call(calls::workers(true)).await?;
         let names = node.call(calls::names()).await?;
-        let place = match args.on.as_deref() {
-            None | Some("anywhere") => Place::Anywhere,
-            Some("here") => Place::Node(node.status().await?.node),
-            Some("home") => Place::Home,
-            Some(name) => Place::Node(find_node(&names, name).map_err(EvalError::from)?),
-        };
+        let place = node.place_named(args.run.on.as_deref().unwrap_or("anywhere")).await?;
         let for_fleet = || tasks_for(workers.iter().map(|(_, offer, _)| offer.jobs));
         let capacity = args.jobs.map_or_else(for_fleet, |jobs| jobs.get().into());
         Ok(Self {
@@ -145,17 +140,23 @@ impl Runner for Programs<'_> {
             let session = random_name().map_err(CallError::Eval)?;
             self.node.call(calls::run(session, self.place, request, false)).await
         };
-        let (answer, report) = match place(request.clone()).await {
+        let placed = match place(request.clone()).await {
             // A payload that no answer refers to may be evicted, or be gone with its node.
             Err(ClientError::Call(CallError::Eval(EvalError::InputMissing(_)))) => {
                 for bytes in &self.stored {
                     self.node.write_payload(&bytes[..]).await?;
                 }
-                place(request).await?
+                place(request.clone()).await
             }
-            placed => placed?,
+            placed => placed,
         };
-        Ok(Some((answer, report, started.elapsed())))
+        match placed {
+            Ok((answer, report)) => Ok(Some((answer, report, started.elapsed()))),
+            Err(error) if self.args.run.printing.is_json() => {
+                Err(live::with_output(&self.node, request, error.into()).await)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn judge((answer, report, _): &Self::Done) -> (bool, bool) {

@@ -1,0 +1,124 @@
+/**
+ * `run` and `map` for callers that cannot await. Node has no blocking sockets, so a worker thread
+ * makes the request while this one sleeps.
+ */
+
+import {
+  MessageChannel,
+  type MessagePort,
+  SHARE_ENV,
+  Worker,
+  receiveMessageOnPort,
+} from "node:worker_threads";
+
+import { EvalmeshError, LimitExceeded, NodeLost, Trap, messageOf } from "./errors.js";
+import { type Input, type OutputWithFiles, type ProgramOptions, map, run } from "./programs.js";
+
+const START_MILLIS = 60_000;
+/** Subclasses come first. */
+const ERRORS = [LimitExceeded, NodeLost, Trap, EvalmeshError];
+/** The values of the number that both threads share. */
+const [SENT, TAKEN, ANSWERED] = [0, 1, 2];
+
+interface Link {
+  port: MessagePort;
+  state: Int32Array;
+}
+
+interface Job {
+  module: string | Uint8Array;
+  inputs?: Input[];
+  options: ProgramOptions;
+}
+
+/** An output or an error. A message keeps neither the class of an error nor its fields. */
+interface Packed {
+  fields: Record<string, unknown>;
+  error?: { index: number; message: string };
+}
+
+let link: Link | undefined;
+
+/** As `run`, but blocks the thread. */
+export function runSync(
+  module: string | Uint8Array,
+  options: ProgramOptions = {},
+): OutputWithFiles {
+  return ask({ module, options })[0] as OutputWithFiles;
+}
+
+/** As `map`, but blocks the thread until all outcomes are there. */
+export function mapSync(
+  module: string | Uint8Array,
+  inputs: Iterable<Input>,
+  options: ProgramOptions = {},
+): (OutputWithFiles | EvalmeshError)[] {
+  return ask({ module, inputs: [...inputs], options }) as (OutputWithFiles | EvalmeshError)[];
+}
+
+function ask(job: Job): unknown[] {
+  const { port, state } = (link ??= startWorker());
+  Atomics.store(state, 0, SENT);
+  port.postMessage(job);
+  if (Atomics.wait(state, 0, SENT, START_MILLIS) === "timed-out") {
+    link = undefined;
+    port.close();
+    throw new EvalmeshError("unavailable", "the worker thread did not start; use `run` or `map`");
+  }
+  while (Atomics.load(state, 0) !== ANSWERED) Atomics.wait(state, 0, TAKEN);
+  const reply = receiveMessageOnPort(port)?.message as Packed[] | Packed;
+  if (!Array.isArray(reply)) throw unpack(reply);
+  return reply.map(unpack);
+}
+
+function startWorker(): Link {
+  const { port1, port2 } = new MessageChannel();
+  const state = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  const workerData: Link = { port: port2, state };
+  const options = { workerData, transferList: [port2], execArgv: [] };
+  new Worker(new URL("worker.js", import.meta.url), { ...options, env: SHARE_ENV }).unref();
+  return { port: port1, state };
+}
+
+/** The worker's side. It replies with a list of outcomes, or with the one error that was thrown. */
+export function serve({ port, state }: Link): void {
+  const tell = (value: number) => {
+    Atomics.store(state, 0, value);
+    Atomics.notify(state, 0);
+  };
+  const answer = async (job: Job) => {
+    tell(TAKEN);
+    port.postMessage(await outcomes(job).catch(packError));
+    tell(ANSWERED);
+  };
+  port.on("message", (job: Job) => void answer(job));
+}
+
+async function outcomes({ module, inputs, options }: Job): Promise<Packed[]> {
+  if (!inputs) return [{ fields: { ...(await run(module, options)) } }];
+  const all = [];
+  for await (const it of map(module, inputs, options)) {
+    all.push(it instanceof Error ? packError(it) : { fields: { ...it } });
+  }
+  return all;
+}
+
+function packError(error: unknown): Packed {
+  const index = ERRORS.findIndex((kind) => error instanceof kind);
+  return { fields: { ...(error as object) }, error: { index, message: messageOf(error) } };
+}
+
+function unpack({ fields, error }: Packed): unknown {
+  restoreBuffers(fields);
+  if (!error) return fields;
+  const Kind = ERRORS[error.index];
+  return Object.assign(Kind ? new Kind("", error.message) : new TypeError(error.message), fields);
+}
+
+/** A message turns a `Buffer` into a `Uint8Array`, whose `toString` gives no text. */
+function restoreBuffers(fields: Record<string, unknown>): void {
+  for (const [key, it] of Object.entries(fields)) {
+    if (it instanceof Uint8Array) fields[key] = Buffer.from(it.buffer, it.byteOffset, it.length);
+    else if (key === "files") restoreBuffers(it as Record<string, unknown>);
+  }
+}

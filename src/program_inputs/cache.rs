@@ -1,0 +1,79 @@
+//! Keeps the files of recent requests in memory, so that an interpreter and its library are read
+//! and hashed once.
+//!
+//! Invariant: a file is kept only if its next change is sure to change its [`Stamp`].
+
+use std::collections::HashMap;
+use std::fs::{self, Metadata};
+use std::io;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use super::{InputError, read_found};
+use crate::memo::contents::Stamp;
+use crate::payload::hashed_once;
+
+#[derive(Default)]
+pub(crate) struct FileCache(Mutex<Files>);
+
+#[derive(Default)]
+struct Files {
+    by_stamp: HashMap<Stamp, Bytes, foldhash::fast::RandomState>,
+    bytes: usize,
+}
+
+impl FileCache {
+    /// The content of a regular file.
+    pub(crate) fn read(&self, path: &Path) -> Result<Bytes, InputError> {
+        self.read_found(path, &fs::metadata(path).map_err(InputError::unreadable(path))?)
+    }
+
+    /// As [`Self::read`], for a file whose metadata has just been read.
+    pub(crate) fn read_found(&self, path: &Path, metadata: &Metadata) -> Result<Bytes, InputError> {
+        // A pipe or a device may never end.
+        if !metadata.is_file() {
+            return Err(InputError::unreadable(path)(io::Error::other("it is not a file")));
+        }
+        let stamp = Stamp::of(metadata);
+        if let Some(bytes) = stamp.and_then(|stamp| self.files().by_stamp.get(&stamp).cloned()) {
+            return Ok(bytes);
+        }
+        let settled = stamp.filter(|stamp| stamp.is_settled());
+        let bytes = hashed_once(read_found(path, metadata)?);
+        // The files of `/proc` change without their stamps, and their lengths give them away.
+        if let Some(stamp) = settled
+            && bytes.len() as u64 == metadata.len()
+            && fs::metadata(path).is_ok_and(|after| Stamp::of(&after) == Some(stamp))
+        {
+            self.files().insert(stamp, bytes.clone());
+        }
+        Ok(bytes)
+    }
+
+    fn files(&self) -> MutexGuard<'_, Files> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Files {
+    fn insert(&mut self, stamp: Stamp, content: Bytes) {
+        let bytes = content.len() + ENTRY_BYTES;
+        if bytes > MAX_BYTES / 2 {
+            return;
+        }
+        if self.bytes + bytes > MAX_BYTES {
+            // That costs one more read of each file that is still in use.
+            *self = Self::default();
+        }
+        if self.by_stamp.insert(stamp, content).is_none() {
+            self.bytes += bytes;
+        }
+    }
+}
+
+/// Several interpreters with their libraries.
+const MAX_BYTES: usize = 512 * 1024 * 1024;
+/// About the memory of an entry without content.
+const ENTRY_BYTES: usize = 256;
