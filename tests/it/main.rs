@@ -39,6 +39,7 @@ mod python;
 #[cfg(feature = "remote-api")]
 mod remote_api;
 mod request_id;
+mod sandbox;
 mod sim;
 mod sim_agents;
 #[cfg(unix)]

@@ -1,0 +1,43 @@
+import { deepEqual, equal, ok, rejects, throws } from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { LimitExceeded, NodeLost, Trap, mapSync, run, runSync } from "evalmesh";
+
+import { ROOT, mortalNode } from "./support.js";
+
+const ENDINGS = join(ROOT, "tests/fixtures/endings.wasm");
+const COMPRESS = join(ROOT, "examples/guests/compress.wasm");
+const stdout = Buffer.from("before\n");
+
+test("files go in and out, with and without blocking", async () => {
+  const content = randomBytes(200_000);
+  const { packed } = (await run(COMPRESS, { args: ["pack", "packed"], stdin: content })).files;
+  ok(packed);
+  writeFileSync("a", packed);
+  const args = ["unpack", "d/a", "b"];
+  const files = [packed, { path: "a" }].map((file) => ({ files: { "d/a": file } }));
+  for (const given of [...files, { dirs: { d: "." } }]) {
+    deepEqual((await run(COMPRESS, { args, ...given })).files, { b: content });
+    deepEqual(runSync(COMPRESS, { args, ...given }).files, { b: content });
+  }
+  throws(() => runSync(COMPRESS, { files: new Map() as never }), TypeError);
+});
+
+test("a limit and a trap are errors with the output so far", async () => {
+  const grow = { entry: "grow", memory: 1 << 20 };
+  const exceeded = { constructor: LimitExceeded, kind: "node", limit: "memory", stdout };
+  await rejects(run(ENDINGS, grow), exceeded);
+  throws(() => runSync(ENDINGS, grow), exceeded);
+  ok(mapSync(ENDINGS, [{}], grow)[0] instanceof LimitExceeded);
+  equal((await run(ENDINGS, { entry: "trap" })).trap, "unreachable executed");
+  await rejects(run(ENDINGS, { entry: "trap", check: true }), { constructor: Trap, stdout });
+});
+
+test("a lost node is an error with the output so far", async () => {
+  const kill = await mortalNode();
+  const running = run(ENDINGS, { entry: "spin", onOutput: () => void kill() });
+  await rejects(running, { constructor: NodeLost, kind: "unavailable", stdout });
+});

@@ -1,0 +1,93 @@
+"""Wasm programs with files, limits and a choice of machine."""
+
+import asyncio
+import json
+import os
+import pickle
+from pathlib import Path
+
+import pytest
+from support import ROOT, evalmesh_command
+
+import evalmesh
+from evalmesh import Input
+
+ENDINGS = ROOT / "tests/fixtures/endings.wasm"
+COMPRESS = ROOT / "examples/guests/compress.wasm"
+CRC = ROOT / "examples/guests/crc32c.wasm"
+BEFORE = b"before\n"
+
+
+def test_files_go_in_and_out(node):
+    content = os.urandom(200_000)
+    packed = evalmesh.run(COMPRESS, ["pack", "$bytes"], stdin=content).files["$bytes"]
+    Path("packed").write_bytes(packed)
+    first = evalmesh.run(COMPRESS, ["unpack", "a", "b"], files={"a": packed})
+    hit = asyncio.run(evalmesh.arun(COMPRESS, ["unpack", "a", "b"], files={"/a": Path("packed")}))
+    assert first.files == hit.files == {"b": content}
+    assert (first.origin, hit.origin) == ("computed", "ram")
+
+
+def test_a_directory_is_read_only_and_current(node):
+    Path("d").mkdir()
+    Path("d/out").symlink_to(CRC)
+    Path("d/a").write_text("987654321")
+    with pytest.warns(evalmesh.CacheWarning, match="leads out of the directory"):
+        assert evalmesh.run(CRC, ["d/out"], dirs={"d": "d"}).status != 0
+    assert evalmesh.run(ENDINGS, entry="exit", dirs={"d": "d"}).files == {}
+    assert evalmesh.run(ENDINGS, entry="exit", files={"d/a": ""}).files == {"d/a": BEFORE}
+    Path("d/a").write_text("123456789")
+    assert evalmesh.run(CRC, ["d/a"], dirs={"d": "d"}).stdout == b"e3069283 9 d/a\n"
+
+
+@pytest.mark.parametrize(
+    ("entry", "limit", "bound"),
+    [("spin", "cpu", 0.1), ("grow", "memory", 1 << 20), ("flood", "output", 70_000)],
+)
+def test_a_limit_has_its_name_and_the_output_so_far(node, entry, limit, bound):
+    with pytest.raises(evalmesh.LimitExceeded) as raised:
+        evalmesh.run(ENDINGS, entry=entry, **{limit: bound})
+    [mapped] = evalmesh.map(ENDINGS, [Input()], entry=entry, **{limit: bound})
+    for error in (raised.value, mapped, pickle.loads(pickle.dumps(mapped))):
+        assert (error.kind, error.limit, error.stderr) == ("node", limit, BEFORE)
+        assert error.stdout == BEFORE * (9_999 if entry == "flood" else 1)
+
+
+def test_a_trap_raises_only_with_check(node):
+    assert evalmesh.run(ENDINGS, entry="trap").trap == "unreachable executed"
+    with pytest.raises(evalmesh.Trap, match="unreachable") as raised:
+        evalmesh.run(ENDINGS, entry="trap", check=True)
+    assert raised.value.stdout == BEFORE
+
+
+def test_a_bad_input_of_a_map_leaves_the_others(node):
+    async def outcomes():
+        inputs = [Input(files={"a": it}) for it in (Path("missing"), "123456789")]
+        return [it async for it in evalmesh.amap(CRC, inputs, ["a"])]
+
+    error, output = asyncio.run(outcomes())
+    assert error.kind == "invalid" and "missing" in str(error)
+    assert output.stdout == b"e3069283 9 a\n"
+
+
+def test_the_own_node_is_lost(mortal):
+    with pytest.raises(evalmesh.NodeLost) as raised:
+        evalmesh.run(ENDINGS, entry="spin", on_output=lambda *_: mortal())
+    assert isinstance(raised.value, evalmesh.Unavailable) and raised.value.stdout == BEFORE
+
+
+def test_a_peer_computes_reaches_a_limit_and_is_lost(data, mortal, new_data, monkeypatch):
+    peer = json.loads(evalmesh_command("status", "--format", "json"))["node"]
+    monkeypatch.setenv("EVALMESH_DATA", new_data())
+    evalmesh_command("join", stdin=evalmesh_command("invite", "--data", data))
+    assert evalmesh.run(ENDINGS, entry="exit", on=peer).origin == "peer"
+    shown = evalmesh_command("run", "--json", "--on", peer, "--entry", "rename", ENDINGS)
+    assert json.loads(shown)["peer"] == peer
+    [error] = evalmesh.map(ENDINGS, [Input()], entry="grow", memory=1 << 20, on=peer)
+    assert (error.limit, error.stdout) == ("memory", BEFORE)
+    with pytest.raises(evalmesh.NodeLost) as raised:
+        evalmesh.run(ENDINGS, entry="spin", on=peer, on_output=lambda *_: mortal())
+    assert raised.value.stdout == BEFORE
+    assert evalmesh.run(ENDINGS, entry="exit", on=peer).stdout == BEFORE
+    with pytest.raises(evalmesh.Error, match="no connected node is called `typo`"):
+        evalmesh.run(ENDINGS, entry="exit", on="typo")

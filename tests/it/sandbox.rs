@@ -1,0 +1,76 @@
+//! The directories of `evalmesh run`, and what it says of a program that does not end well.
+
+use std::fs;
+use std::io::Write;
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use crate::everyday::{Home, ended};
+
+const ENDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/endings.wasm");
+
+/// A home with the file `d/a`.
+fn home() -> Home {
+    let home = Home::new();
+    fs::create_dir(home.folder.path("d")).expect("made");
+    fs::write(home.folder.path("d/a"), "old").expect("written");
+    home
+}
+
+fn content(home: &Home, name: &str) -> String {
+    fs::read_to_string(home.folder.path(name)).expect("it is there")
+}
+
+#[test]
+fn the_guest_is_its_text() {
+    let assembled = wat::parse_str(include_str!("../fixtures/endings.wat")).unwrap();
+    assert_eq!(assembled, fs::read(ENDINGS).unwrap());
+}
+
+#[test]
+fn neither_a_trap_nor_a_rename_nor_a_read_only_run_touches_a_file() {
+    let home = home();
+    let cases = [
+        ("--dir", "trap", 134, "not written back"),
+        ("--dir-ro", "exit", 0, "before"),
+        ("--dir", "rename", 0, "kept d/a, which the program has removed or renamed"),
+    ];
+    for (option, entry, status, message) in cases {
+        let (_, told, code) = home.ran(&["run", option, "d", "--entry", entry, ENDINGS]);
+        assert!(code == status && told.contains(message), "{entry}: {code} {told}");
+        assert_eq!(content(&home, "d/a"), "old");
+    }
+    assert_eq!(content(&home, "d/z"), "before\n");
+    assert_eq!(home.ran(&["run", "--dir", "d", "--entry", "exit", ENDINGS]).2, 0);
+    assert_eq!(content(&home, "d/a"), "before\n");
+}
+
+#[test]
+fn an_edit_during_the_run_is_kept() {
+    let home = home();
+    let mut command = home.command(&["run", "--dir", "d", "--entry", "read", ENDINGS]);
+    let mut run = command.stdin(Stdio::piped()).spawn().unwrap();
+    // More than a pipe holds, so this returns only after the directory was read.
+    run.stdin.as_mut().unwrap().write_all(&vec![0; 2 << 20]).unwrap();
+    fs::write(home.folder.path("d/a"), "new").unwrap();
+    let (_, told, code) = ended(&run.wait_with_output().unwrap());
+    assert!(code == 125 && told.contains("d/a has changed during the run"), "{told}");
+    assert_eq!(content(&home, "d/a"), "new");
+}
+
+#[test]
+fn a_limit_is_named_after_the_output_so_far() {
+    let home = home();
+    let grow = ["--memory", "1MiB", "--entry", "grow", ENDINGS];
+    let (out, told, code) = home.ran(&[&["run"], &grow[..]].concat());
+    assert_eq!((out.as_str(), code), ("before\n", 125));
+    assert!(told.starts_with("before\nevalmesh: limit reached: memory"), "{told}");
+    let run = [&["run", "--json", "--on", "here"], &grow[..]].concat();
+    let map = [&["map", "--json", "--file", "{}"], &grow[..], &[":::", "d/a"]].concat();
+    for args in [run, map] {
+        let shown: Value = serde_json::from_str(&home.ran(&args).0).unwrap();
+        let fields = [&shown["cause"], &shown["limit"], &shown["stdout"]["text"]];
+        assert_eq!(fields, ["limit", "memory", "before\n"], "{shown}");
+    }
+}
