@@ -25,7 +25,7 @@ def test_files_go_in_and_out(node):
     first = evalmesh.run(COMPRESS, ["unpack", "a", "b"], files={"a": packed})
     hit = asyncio.run(evalmesh.arun(COMPRESS, ["unpack", "a", "b"], files={"/a": Path("packed")}))
     assert first.files == hit.files == {"b": content}
-    assert (first.origin, hit.origin) == ("computed", "ram")
+    assert (first.origin, hit.origin) == ("computed", "memory")
 
 
 def test_a_directory_is_read_only_and_current(node):
@@ -37,7 +37,7 @@ def test_a_directory_is_read_only_and_current(node):
     assert evalmesh.run(ENDINGS, entry="exit", dirs={"d": "d"}).files == {}
     assert evalmesh.run(ENDINGS, entry="exit", files={"d/a": ""}).files == {"d/a": BEFORE}
     Path("d/a").write_text("123456789")
-    assert evalmesh.run(CRC, ["d/a"], dirs={"d": "d"}).stdout == b"e3069283 9 d/a\n"
+    assert evalmesh.run(CRC, ["d/a"], dirs={"d": "d"}).stdout == b"e3069283  9  d/a\n"
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_a_bad_input_of_a_map_leaves_the_others(node):
 
     error, output = asyncio.run(outcomes())
     assert error.kind == "invalid" and "missing" in str(error)
-    assert output.stdout == b"e3069283 9 a\n"
+    assert output.stdout == b"e3069283  9  a\n"
 
 
 def test_the_own_node_is_lost(mortal):
