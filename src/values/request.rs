@@ -17,6 +17,7 @@ mod label;
 pub(crate) mod mounts;
 mod options;
 mod text;
+mod wasm_abi;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,6 +30,7 @@ pub(crate) use self::label::Label;
 pub(crate) use self::options::Terms;
 pub use self::options::{Accept, AnswerFrom, Options};
 pub use self::text::{Name, RelPath};
+pub(crate) use self::wasm_abi::WasmAbi;
 use crate::id::ContentId;
 use crate::limits::{MAX_INPUTS, MAX_REQUEST_TEXT};
 use crate::payload::{BlobRef, Payload};
@@ -161,8 +163,8 @@ pub enum Code {
 pub struct Program {
     /// The evaluator that runs it.
     pub engine: Engine,
-    /// The version of the interface between program and evaluator. The constructors set the current
-    /// one. It is part of the id, so raising it keeps old answers from being reused.
+    /// The version of the interface between program and evaluator. The constructors set it. It
+    /// is part of the id, so raising it keeps old answers from being reused.
     pub abi: u32,
     /// The code.
     pub code: Code,
@@ -171,11 +173,14 @@ pub struct Program {
 }
 
 impl Program {
-    /// A WebAssembly module, which may be a WASI preview 1 command.
+    /// A WebAssembly module, or a component. It gets the oldest ABI that serves its imports, so
+    /// that older nodes and their answers stay usable.
     #[must_use]
     pub fn wasm(module: impl Into<Bytes>) -> Self {
-        let code = Code::Bytes(Payload::Inline(module.into()));
-        Self { engine: Engine::Wasm, abi: 2, code, entry: String::new() }
+        let module = module.into();
+        let abi = WasmAbi::for_program(&module) as u32;
+        let code = Code::Bytes(Payload::Inline(module));
+        Self { engine: Engine::Wasm, abi, code, entry: String::new() }
     }
 
     /// A GPU program, encoded by

@@ -112,3 +112,24 @@ fn sockets_are_not_supported() {
     let code = command(imports, r#"$tcp "create-tcp-socket""#, "(param i32)", body);
     assert_eq!(run(Request::new(Program::wasm(code))).expect("a reply").status, Status::Exit(0));
 }
+
+#[test]
+fn an_import_that_the_host_lacks_traps_only_when_it_is_called() {
+    // Like the real interface, it has a resource of its own, and uses one of the host.
+    let imports = r#"
+        (import "wasi:io/poll@0.2.0" (instance $poll (export "pollable" (type (sub resource)))))
+        (alias export $poll "pollable" (type $pollable))
+        (import "wasi:http/types@0.2.0" (instance $http
+          (export "pollable" (type (eq $pollable)))
+          (export "fields" (type $fields (sub resource)))
+          (export "[constructor]fields" (func (result (own $fields))))))"#;
+    let [unused, called] = ["(i32.const 0)", "(call $f)"].map(|body| {
+        let code = command(imports, r#"$http "[constructor]fields""#, "(result i32)", body);
+        run(Request::new(Program::wasm(code))).expect("a reply")
+    });
+    assert_eq!(unused.status, Status::Exit(0));
+    assert_eq!(called.status, Status::Trap(TrapCode::Contract));
+    let log = called.stderr.expect("a log");
+    let log = text(log.bytes().expect("inline"));
+    assert!(log.contains("`[constructor]fields` of `wasi:http/types@0.2.0`"), "{log}");
+}

@@ -2,7 +2,7 @@
 //! refusal, with what must come of it.
 //!
 //! The first lines of a guest are its request and its outcome, as comments `;; key: value`: entry,
-//! arg, env, stdin, file (`path=text`), capability, feature, memory, output, files-made,
+//! abi, arg, env, stdin, file (`path=text`), capability, feature, memory, output, files-made,
 //! timeout and cpu (ms) on the one side; on the other `ends` (how it ended), `stdout`, `files`
 //! (their paths) and `answer` (the digest, which must be the same in every build and run), or
 //! `error` (the beginning of the refusal or limit).
@@ -87,6 +87,7 @@ impl Guest {
         let request = &mut self.request;
         match key {
             "entry" => request.program.entry = value,
+            "abi" => request.program.abi = value.parse().expect("a version"),
             "arg" => request.args.push(value),
             "env" => drop(
                 value

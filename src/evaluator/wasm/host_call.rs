@@ -28,7 +28,10 @@ pub(super) enum Errno {
     Nospc = 51,
     Notdir = 54,
     Notempty = 55,
+    Notsock = 57,
     Notsup = 58,
+    Perm = 63,
+    Rofs = 69,
     Spipe = 70,
     Notcapable = 76,
 }

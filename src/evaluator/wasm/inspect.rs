@@ -227,7 +227,7 @@ impl Inspector {
                     push_bounded(
                         &mut self.imports,
                         import.name.name.to_owned(),
-                        import_kind(&import.ty).to_owned(),
+                        import_kind(&import).to_owned(),
                     );
                 }
             }
@@ -354,11 +354,15 @@ impl Inspector {
     }
 }
 
-/// What a component imports, in a word.
-fn import_kind(ty: &ComponentTypeRef) -> &'static str {
-    match ty {
+/// What a component imports.
+fn import_kind(import: &wasmparser::ComponentImport<'_>) -> &'static str {
+    match import.ty {
+        #[cfg(feature = "component")]
+        ComponentTypeRef::Instance(_) if !super::component::provides(import.name.name) => {
+            "interface (not provided: a call traps)"
+        }
         ComponentTypeRef::Module(_) => "module",
-        ComponentTypeRef::Func(_) => "func",
+        ComponentTypeRef::Func(_) => "func (not provided: a call traps)",
         ComponentTypeRef::Value(_) => "value",
         ComponentTypeRef::Type(_) => "type",
         ComponentTypeRef::Instance(_) => "interface",

@@ -215,7 +215,7 @@ pub(super) const MAX_HANDLES: u32 = 16_384;
 /// Bytes of one read or write, which the host copies.
 #[cfg(feature = "component")]
 pub(super) const MAX_TRANSFER_BYTES: usize = 1 << 20;
-/// Bytes that a component that imports sockets may pass to the host in one call.
+/// Bytes that a component may pass in one call if it imports sockets, or what the host lacks.
 #[cfg(feature = "component")]
 pub(super) const MAX_UNTYPED_CALL_BYTES: usize = 128 << 20;
 

@@ -93,10 +93,6 @@ use crate::reply::{Payload, Reply};
 use crate::request::{Class, Code, Engine, Request};
 use crate::thread_pool::{MAX_QUEUED_TASKS, ThreadPool};
 
-/// The version of all behaviour that programs can observe. It is hashed into every request's id, so
-/// replies are never shared between versions.
-const ABI_VERSION: u32 = 2;
-
 /// Runs WebAssembly programs on the threads of a pool.
 #[derive(Clone)]
 pub struct WasmEvaluator {
@@ -237,7 +233,7 @@ impl Evaluator for WasmEvaluator {
         Engine::Wasm
     }
 
-    /// The version of the runtime, as opposed to `ABI_VERSION`.
+    /// The version of the runtime, as opposed to that of the ABI.
     fn version(&self) -> String {
         VERSION.to_owned()
     }
@@ -248,13 +244,7 @@ impl Evaluator for WasmEvaluator {
         if program.engine != Engine::Wasm {
             return Err(Refusal::NoEvaluator(program.engine).into());
         }
-        if program.abi != ABI_VERSION {
-            return Err(Refusal::Malformed(format!(
-                "it needs ABI {}, this evaluator has {ABI_VERSION}",
-                program.abi
-            ))
-            .into());
-        }
+        wasi::abi_of(request)?;
         if matches!(program.code, Code::Opaque { .. }) {
             return Err(Refusal::Malformed(
                 "the request must contain the wasm program, not only its name".to_owned(),

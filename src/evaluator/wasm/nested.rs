@@ -31,7 +31,7 @@ use crate::eval::{Answer, Origin};
 use crate::evaluator::{Asker, Job, NESTING};
 use crate::record::Upstream;
 use crate::reply::{OutputFile, Payload, Reply, Status};
-use crate::request::{Name, Program, RelPath, Request, Slot, Source};
+use crate::request::{Name, Program, RelPath, Request, Slot, Source, mounts};
 use crate::thread_pool::ThreadPool;
 
 /// The module from which programs import these functions.
@@ -95,9 +95,16 @@ impl NestedRequests {
     /// (where the reply is reproducible) and scope (cache namespace) of the outer request.
     pub(super) fn new_request(&self, program: Option<Bytes>) -> Request {
         let mut request = Request::new(Program::wasm(program.unwrap_or_else(|| self.code.clone())));
+        // The outer answer must be the same on a node that knows no later ABI.
+        request.program.abi = request.program.abi.min(self.outer.program.abi);
         request.class = self.outer.class.clone();
         request.scope.clone_from(&self.outer.scope);
         request
+    }
+
+    /// Parses the path of an input file. `None` if it is invalid or reserved.
+    pub(super) fn input_path(&self, path: &str) -> Option<RelPath> {
+        path.parse().ok().filter(|path| !mounts::is_table(&self.outer, path))
     }
 
     /// Evaluates a request, stores the reply, and returns its handle. A `LimitHit` or a `Stop`
@@ -261,7 +268,7 @@ impl NestedRequests {
         ptr: u32,
         len: u32,
     ) -> HostResult {
-        let path: RelPath = memory.path(path_ptr, path_len)?.parse().map_err(|_| Errno::Inval)?;
+        let path = self.input_path(memory.path(path_ptr, path_len)?).ok_or(Errno::Inval)?;
         let bytes = memory.bytes(ptr, len)?;
         self.edit_draft(path_len.saturating_add(len), |request| {
             request.inputs.insert(Slot::File(path), inline_source(bytes));

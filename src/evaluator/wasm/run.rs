@@ -31,7 +31,7 @@ use crate::error::{EvalError, Refusal};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::evaluator::{Evaluated, Job};
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
-use crate::request::{Request, Slot};
+use crate::request::{Request, Slot, mounts};
 use crate::thread_pool::ThreadPool;
 
 /// The platform that is named in the metadata of replies, for example `x86_64-linux`.
@@ -173,10 +173,10 @@ fn refuse_unreadable_inputs(request: &Request, entry: &Entry) -> Result<(), Refu
     }
     match request.inputs.keys().find(|slot| !(takes_bytes && **slot == Slot::Stdin)) {
         Some(Slot::Stdin) => Err(Refusal::Arguments("a call has no standard input".to_owned())),
-        Some(Slot::File(path)) => Err(Refusal::Arguments(format!(
-            "this kind of module cannot read files such as `{path}`"
-        ))),
-        Some(Slot::Directory(_) | Slot::Name) => Err(Refusal::Arguments(
+        Some(Slot::File(path)) if !mounts::is_table(request, path) => Err(Refusal::Arguments(
+            format!("this kind of module cannot read files such as `{path}`"),
+        )),
+        Some(Slot::File(_) | Slot::Directory(_) | Slot::Name) => Err(Refusal::Arguments(
             "this kind of module has no directories and no program name".to_owned(),
         )),
         None => Ok(()),

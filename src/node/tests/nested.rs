@@ -99,6 +99,22 @@ fn records(node: &Node) -> Vec<Record> {
 }
 
 #[test]
+fn a_nested_request_has_no_later_abi_than_its_caller() {
+    let node = node();
+    let mut outer = asking(
+        "(drop (call $args (i32.const 0) (i32.const 4)))
+         (br_if 0 (i32.eq (i32.load (i32.const 0)) (i32.const 1)))
+         (drop (call $program_self)) (drop (call $capability (i32.const 1024) (i32.const 4)))
+         (drop (call $ask (i32.const 0)))",
+    );
+    for abi in [2, 3] {
+        outer.program.abi = abi;
+        eval(&node, outer.clone().arg("asks itself without this")).unwrap();
+        assert_ne!(eval(&node, outer.clone()).unwrap().origin, Origin::Computed, "ABI {abi}");
+    }
+}
+
+#[test]
 fn a_recursion_computes_each_question_once_and_records_name_nested_requests() {
     let node = node();
     let answer = eval(&node, lattice(6, 6)).unwrap();

@@ -44,6 +44,11 @@ impl MountTable {
     }
 }
 
+/// Whether an input file of this request would be taken for the table.
+pub(crate) fn is_table(request: &Request, path: &RelPath) -> bool {
+    request.program.abi >= FIRST_ABI && path.as_str() == RESERVED_FILE
+}
+
 pub(crate) fn reserved_file() -> RelPath {
     RelPath(RESERVED_FILE.into())
 }

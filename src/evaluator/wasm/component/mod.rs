@@ -16,6 +16,7 @@
 //! Invariant: data is charged to the evaluation's budget of host memory before it is copied out of
 //! the component, so a hostile component cannot exhaust the host's memory.
 
+mod missing;
 mod types;
 
 use bytes::Bytes;
@@ -51,7 +52,7 @@ const HOST_INTERFACE: &str = "evalmesh:guest/host@1.0.0";
 /// The interface with `ask`.
 pub(super) const FABRIC_INTERFACE: &str = "evalmesh:guest/fabric@1.0.0";
 
-/// Whether components may import an interface of this name.
+/// Whether the host implements an interface of this name.
 pub(super) fn provides(name: &str) -> bool {
     [TYPES_INTERFACE, HOST_INTERFACE, FABRIC_INTERFACE].contains(&name) || preview2::provides(name)
 }
@@ -75,6 +76,8 @@ impl LinkedComponent {
         let malformed = |error: Error| Refusal::Malformed(format!("{error:#}"));
         let with_sockets = preview2::with_sockets(linker, component).map_err(malformed)?;
         let linker = with_sockets.as_ref().unwrap_or(linker);
+        let with_traps = missing::with_traps(linker, component).map_err(malformed)?;
+        let linker = with_traps.as_ref().unwrap_or(linker);
         let pre = linker.instantiate_pre(component).map_err(malformed)?;
         let evaluate = component.get_export_index(None, EVALUATE);
         let run = || {
@@ -86,7 +89,8 @@ impl LinkedComponent {
             why: "the component does not export it, and is no command of `wasi:cli` 0.2".to_owned(),
         })?;
         // Typed functions need no limit of wasmtime, since they check all that they copy.
-        let max_call_bytes = with_sockets.map_or(usize::MAX, |_| MAX_UNTYPED_CALL_BYTES);
+        let max_call_bytes =
+            with_sockets.or(with_traps).map_or(usize::MAX, |_| MAX_UNTYPED_CALL_BYTES);
         Ok(Self { pre, function, is_command: evaluate.is_none(), max_call_bytes })
     }
 
@@ -132,6 +136,9 @@ fn read_answer(
     for (path, data) in read_files(&mut store, &answer.files)? {
         let path =
             path.parse().map_err(|_| contract_violation("evaluate: a path that is not clean"))?;
+        if !wasi(&mut store)?.may_write(&path) {
+            return Err(contract_violation("evaluate: a path that is read-only or reserved"));
+        }
         files.push(OutputFile { path, executable: false, data: Payload::Inline(data) });
     }
     files.sort_by(|a, b| a.path.cmp(&b.path));
@@ -209,9 +216,10 @@ fn read_request(
         request.inputs.insert(Slot::Stdin, Source::Payload(Payload::Inline(input)));
     }
     for file in read_request_list(store, &question.files)? {
-        let path = read_text(store, &file.path)?
-            .parse()
-            .map_err(|_| contract_violation("ask: a path that is not clean"))?;
+        let path = read_text(store, &file.path)?;
+        let path = nested(store)?
+            .input_path(&path)
+            .ok_or_else(|| contract_violation("ask: a path that is not clean"))?;
         let data = read_bytes(store, &file.data)?;
         request.inputs.insert(Slot::File(path), Source::Payload(Payload::Inline(data)));
     }

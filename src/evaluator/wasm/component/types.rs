@@ -12,7 +12,7 @@ use wasmtime::component::{ComponentType, Lift, Lower, WasmList, WasmStr};
 
 use crate::evaluator::Job;
 use crate::reply::{Payload, Reply, Status};
-use crate::request::Slot;
+use crate::request::{Slot, mounts};
 
 /// The argument of `evaluate`.
 #[derive(ComponentType, Lower)]
@@ -138,6 +138,7 @@ impl<'a> Question<'a> {
     pub(super) fn new(job: &'a Job) -> Self {
         let request = &job.request;
         let files = job.inputs.iter().filter_map(|(slot, bytes)| match slot {
+            Slot::File(path) if mounts::is_table(request, path) => None,
             Slot::File(path) => Some(File { path: path.as_str(), data: bytes }),
             Slot::Stdin | Slot::Directory(_) | Slot::Name => None,
         });

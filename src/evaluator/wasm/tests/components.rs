@@ -7,6 +7,7 @@ use crate::error::{EvalError, LimitHit, Refusal};
 use crate::evaluator::Job;
 use crate::evaluator::wasm::{AotConfig, GuestKind, WasmEvaluator, WasmLimits, WasmSetup, inspect};
 use crate::reply::{Status, TrapCode};
+use crate::request::mounts::{Access, MountTable};
 use crate::request::{Program, Request};
 use crate::thread_pool::ThreadPool;
 
@@ -171,13 +172,13 @@ fn invalid_results_of_a_component_are_traps_and_large_ones_are_limits() {
 }
 
 #[test]
-fn unknown_imports_and_too_many_parts_are_refused() {
+fn imported_modules_and_too_many_parts_are_refused() {
     let refused = |text: &str| match run(Request::new(Program::wasm(wat::parse_str(text).unwrap())))
     {
         Err(EvalError::Refused(refusal)) => refusal,
         other => panic!("{other:?}"),
     };
-    let wasi = refused(r#"(component (import "wasi:cli/environment@0.3.0" (instance)))"#);
+    let wasi = refused(r#"(component (import "wasi:cli/environment@0.3.0" (core module)))"#);
     assert_eq!(
         wasi,
         Refusal::Import { module: "wasi:cli".to_owned(), name: "environment@0.3.0".to_owned() }
@@ -247,4 +248,20 @@ fn exceptions_beyond_the_memory_limit_are_an_error_and_not_a_trap() {
     request.options.memory = Some(1 << 18);
     let status = run(request).map(|reply| reply.status);
     assert_eq!(status, Err(LimitHit::Memory { bound: 1 << 18 }.into()));
+}
+
+#[test]
+fn a_component_does_not_get_the_mount_table_and_returns_no_read_only_file() {
+    let mounted = |access, request| MountTable([(String::new(), access)].into()).add_to(request);
+    let reply = run(mounted(Access::ReadOnly, tally())).unwrap();
+    assert_eq!(stdout(&reply), stdout(&run(tally()).unwrap()));
+
+    let returns_a = component(
+        "(i64.store (i32.const 112) (i64.const 0x100000100))
+         (i64.store (i32.const 0x100) (i64.const 0x100000200))
+         (i32.store8 (i32.const 0x200) (i32.const 97)) (i32.const 100)",
+    );
+    assert_eq!(run(mounted(Access::Writable, returns_a.clone())).unwrap().files.len(), 1);
+    let refused = run(mounted(Access::ReadOnly, returns_a)).unwrap();
+    assert_eq!(refused.status, Status::Trap(TrapCode::Contract));
 }

@@ -8,6 +8,7 @@ mod functions;
 mod guests;
 mod hostile;
 mod interleavings;
+mod invalid_calls;
 mod limits;
 mod pooling;
 mod refusals;

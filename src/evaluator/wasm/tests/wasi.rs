@@ -12,22 +12,23 @@ use crate::evaluator::output::{self, Stream};
 use crate::evaluator::{Evaluator, Job};
 use crate::reply::{Reply, Status, TrapCode};
 
-fn world() -> Reply {
+fn world(abi: u32) -> Reply {
     let request =
         guest(WORLD, &["one", "", "drei ä"]).env("B", "2=3").env("A", "1").stdin("some input");
-    let request = request
+    let mut request = request
         .file("in/b.txt", "b")
         .unwrap()
         .file("in/a/x", "")
         .unwrap()
         .file("top", "t")
         .unwrap();
+    request.program.abi = abi;
     run(request).unwrap()
 }
 
 #[test]
 fn a_c_program_sees_its_request_and_nothing_else() {
-    let reply = world();
+    let reply = world(3);
     assert_eq!(reply.status, Status::Exit(4), "{}", stderr(&reply));
     assert_eq!(stderr(&reply), "seen\n");
     let text = stdout(&reply);
@@ -40,7 +41,7 @@ fn a_c_program_sees_its_request_and_nothing_else() {
 
 #[test]
 fn a_c_program_can_use_files() {
-    let reply = world();
+    let reply = world(2);
     let text = stdout(&reply);
     let (_, files) = text.split_once("mkdir 0\n").unwrap();
     assert_eq!(
@@ -62,6 +63,16 @@ fn a_c_program_can_use_files() {
     let expected =
         [("moved/a.txt", Bytes::from("hello world\0\0")), ("moved/c.txt", Bytes::from("b"))];
     assert_eq!(files, expected, "sorted, without unchanged inputs and removed files");
+}
+
+#[test]
+fn valid_calls_differ_between_the_versions_only_in_times_and_random_bytes() {
+    let [old, new] = [2, 3].map(world);
+    assert_eq!(old.files, new.files);
+    let [old, new] = [&old, &new].map(stdout);
+    let differing = old.lines().zip(new.lines()).filter(|(old, new)| old != new);
+    let names: Vec<_> = differing.filter_map(|(line, _)| line.split(' ').next()).collect();
+    assert_eq!(names, ["random", "modified"]);
 }
 
 #[test]

@@ -8,8 +8,8 @@
 //! `compile` and `inspect` call it. A program is a core module, or a component of the wasm
 //! component model, which can contain modules and other components.
 //!
-//! Invariant: an accepted program imports only what the host provides, and each of its
-//! modules has at most one memory (the multi-memory proposal is disabled).
+//! Invariant: an accepted module imports only what the host provides, and each module of a program
+//! has at most one memory (the multi-memory proposal is disabled).
 
 mod function;
 
@@ -309,17 +309,17 @@ impl ProgramValidator<'_> {
         &mut self,
         import: &wasmparser::ComponentImport<'_>,
     ) -> Result<(), Refusal> {
+        use wasmparser::ComponentTypeRef::{Func, Instance, Type};
+
         let name = import.name.name;
-        if matches!(import.ty, wasmparser::ComponentTypeRef::Type(_)) {
-            // A type needs nothing of the host.
-            return Ok(());
-        }
-        if !component::provides(name) {
+        // Functions that the host lacks are linked to traps. Nothing can stand in for a module.
+        if !matches!(import.ty, Func(_) | Instance(_) | Type(_)) {
             let (module, name) = name.split_once('/').unwrap_or(("", name));
             return Err(Refusal::Import { module: module.to_owned(), name: name.to_owned() });
         }
         // This is the interface through which components make nested requests.
-        self.info.nests_requests |= name == component::FABRIC_INTERFACE;
+        self.info.nests_requests |=
+            !matches!(import.ty, Type(_)) && name == component::FABRIC_INTERFACE;
         Ok(())
     }
 

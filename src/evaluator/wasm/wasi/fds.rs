@@ -14,8 +14,9 @@ use super::super::budget::Usage;
 use super::super::host_call::{Errno, GuestMemory, HostError, HostResult};
 use super::super::limits::MAX_OPEN_FILES;
 use super::Wasi;
-use super::abi::{filetype, rights};
+use super::abi::{fdflags, filetype, rights};
 use super::fs::{Entry, FileId};
+use crate::request::WasmAbi;
 
 /// The descriptor of the directory `/`, which is open from the start.
 const PREOPEN_FD: u32 = 3;
@@ -30,6 +31,15 @@ pub(super) struct Fd {
     pub(super) rights: u64,
     /// WASI's `fdflags`, such as `APPEND`.
     pub(super) flags: u16,
+    pub(super) dropped: DroppedRights,
+}
+
+/// The rights that a program has given up with `fd_fdstat_set_rights`. Always empty in ABI 2.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct DroppedRights {
+    pub(super) base: u64,
+    /// Those of the descriptors that are opened through this one.
+    pub(super) inheriting: u64,
 }
 
 /// What a descriptor refers to.
@@ -64,24 +74,45 @@ impl FdKind {
 }
 
 /// The table at the start of a program, indexed by descriptor. `None` will mark a closed one.
-pub(super) fn initial() -> Vec<Option<Fd>> {
-    let stream =
-        |kind, access| Some(Fd { kind, rights: access | rights::POLL_FD_READWRITE, flags: 0 });
+pub(super) fn initial(abi: WasmAbi) -> Vec<Option<Fd>> {
+    let stream = |kind, access| Some(Fd::new(kind, access | rights::POLL_FD_READWRITE, 0));
     vec![
         stream(FdKind::Stdin, rights::FD_READ),
         stream(FdKind::Stdout, rights::FD_WRITE),
         stream(FdKind::Stderr, rights::FD_WRITE),
-        Some(Fd::directory(String::new())),
+        Some(Fd::directory(String::new(), abi)),
     ]
 }
 
+/// WASI requires the rights for links of a directory, even if links are not supported.
+fn directory_rights(abi: WasmAbi) -> u64 {
+    match abi {
+        WasmAbi::V2 => rights::DIRECTORY,
+        WasmAbi::V3 => rights::DIRECTORY | rights::LINKS,
+    }
+}
+
 impl Fd {
-    pub(super) fn directory(path: String) -> Self {
-        Self {
-            kind: FdKind::Directory { path, listing: Vec::new() },
-            rights: rights::DIRECTORY,
-            flags: 0,
+    pub(super) fn new(kind: FdKind, rights: u64, flags: u16) -> Self {
+        Self { kind, rights, flags, dropped: DroppedRights::default() }
+    }
+
+    pub(super) fn directory(path: String, abi: WasmAbi) -> Self {
+        Self::new(FdKind::Directory { path, listing: Vec::new() }, directory_rights(abi), 0)
+    }
+
+    /// The rights available to descriptors that are opened through this one.
+    fn inheriting(&self, abi: WasmAbi) -> u64 {
+        match self.kind {
+            FdKind::Directory { .. } => {
+                (directory_rights(abi) | rights::FILE) & !self.dropped.inheriting
+            }
+            _ => 0,
         }
+    }
+
+    pub(super) fn is_stream(&self) -> bool {
+        matches!(self.kind, FdKind::Stdin | FdKind::Stdout | FdKind::Stderr)
     }
 
     pub(super) fn filetype(&self) -> u8 {
@@ -101,6 +132,39 @@ impl Wasi {
 
     pub(super) fn fd_mut(&mut self, fd: u32) -> Result<&mut Fd, Errno> {
         self.fds.get_mut(fd as usize).and_then(Option::as_mut).ok_or(Errno::Badf)
+    }
+
+    /// Fails if the program has dropped one of these rights. A closed descriptor is left to the
+    /// function itself, which may report another error first.
+    pub(super) fn check_not_dropped(&self, fd: u32, rights: u64) -> Result<(), Errno> {
+        match self.fd(fd) {
+            Ok(fd) if fd.dropped.base & rights != 0 => Err(Errno::Notcapable),
+            _ => Ok(()),
+        }
+    }
+
+    /// The file or directory of a descriptor.
+    pub(super) fn entry(&self, fd: u32) -> Result<Entry, Errno> {
+        match &self.fd(fd)?.kind {
+            FdKind::File { id, .. } => Ok(Entry::File(*id)),
+            FdKind::Directory { path, .. } => self.fs.get(path).ok_or(Errno::Noent),
+            FdKind::Stdin | FdKind::Stdout | FdKind::Stderr => Err(Errno::Badf),
+        }
+    }
+
+    /// Lets the open directories at and below `from` follow a rename.
+    pub(super) fn move_descriptors(&mut self, from: &str, to: &str) -> HostResult {
+        for fd in self.fds.iter_mut().flatten() {
+            if let FdKind::Directory { path, .. } = &mut fd.kind
+                && let Some(rest) = path.strip_prefix(from)
+                && (rest.is_empty() || rest.starts_with('/'))
+            {
+                self.budget.refund(Usage::name(path));
+                *path = format!("{to}{rest}");
+                self.budget.charge(Usage::name(path))?;
+            }
+        }
+        Ok(())
     }
 
     /// The path of a directory descriptor.
@@ -179,6 +243,9 @@ impl Wasi {
         if index >= MAX_OPEN_FILES {
             return Err(Errno::Badf.into());
         }
+        // The target must be open. Standard streams are exempt: programs move one away to redirect
+        // it, and have no other way to get its number back.
+        self.refuse_if(to >= PREOPEN_FD && self.fd(to).is_err(), Errno::Badf)?;
         if from == to {
             return Ok(());
         }
@@ -199,18 +266,12 @@ impl Wasi {
         result_ptr: u32,
     ) -> HostResult {
         let fd = self.fd(fd)?;
-        // The rights available to descriptors that are opened through this one.
-        let inheriting = if let FdKind::Directory { .. } = fd.kind {
-            rights::DIRECTORY | rights::FILE
-        } else {
-            0
-        };
         // The layout of WASI's `fdstat`.
         let mut stat = [0; 24];
         stat[0] = fd.filetype();
         stat[2..4].copy_from_slice(&fd.flags.to_le_bytes());
         stat[8..16].copy_from_slice(&fd.rights.to_le_bytes());
-        stat[16..24].copy_from_slice(&inheriting.to_le_bytes());
+        stat[16..24].copy_from_slice(&fd.inheriting(self.abi).to_le_bytes());
         memory.write(result_ptr, &stat)
     }
 
@@ -221,6 +282,7 @@ impl Wasi {
         flags: u32,
     ) -> HostResult {
         let flags = u16::try_from(flags).map_err(|_| Errno::Inval)?;
+        self.refuse_if(flags & !fdflags::ALL != 0, Errno::Inval)?;
         self.fd_mut(fd)?.flags = flags;
         Ok(())
     }
@@ -231,11 +293,19 @@ impl Wasi {
         _: &mut GuestMemory<'_>,
         fd: u32,
         base_rights: u64,
-        _inheriting: u64,
+        inheriting: u64,
     ) -> HostResult {
+        let abi = self.abi;
         let fd = self.fd_mut(fd)?;
         if base_rights & !fd.rights != 0 {
             return Err(Errno::Notcapable.into());
+        }
+        if abi >= WasmAbi::V3 {
+            if inheriting & !fd.inheriting(abi) != 0 {
+                return Err(Errno::Notcapable.into());
+            }
+            fd.dropped.base |= fd.rights & !base_rights;
+            fd.dropped.inheriting |= fd.inheriting(abi) & !inheriting;
         }
         fd.rights = base_rights;
         Ok(())

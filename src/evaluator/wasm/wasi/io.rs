@@ -1,7 +1,7 @@
 //! The functions of WASI preview 1 that read, write and seek.
 //!
 //! Files and standard streams are all in memory. So a write is never partial, and `fd_sync` and
-//! `fd_advise` only check their descriptor. Written bytes are charged to the program's budget of
+//! `fd_advise` only check their arguments. Written bytes are charged to the program's budget of
 //! host memory: here for the streams, and by the file system for files. Exceeding the budget ends
 //! the program instead of returning an errno.
 //!
@@ -12,7 +12,7 @@
 use super::super::budget::Usage;
 use super::super::host_call::{Errno, GuestMemory, HostError, HostResult, IoVec};
 use super::Wasi;
-use super::abi::{fdflags, rights, whence};
+use super::abi::{advice, fdflags, rights, whence};
 use super::fds::FdKind;
 use super::fs::FileId;
 use crate::evaluator::output::Stream;
@@ -63,6 +63,7 @@ impl Wasi {
     ) -> HostResult {
         let iovecs = memory.iovecs(iovs_ptr, iovs_len)?;
         let (id, _) = self.readable_file(fd)?;
+        self.fs.check_offset(offset)?;
         let total = self.read_at(memory, id, offset, &iovecs)?;
         memory.write_u32(nread_ptr, total)
     }
@@ -195,6 +196,7 @@ impl Wasi {
         len: u64,
     ) -> HostResult {
         let (id, _) = self.file(fd, rights::FD_WRITE)?;
+        self.refuse_if(len == 0, Errno::Inval)?;
         let end = offset.checked_add(len).ok_or(Errno::Inval)?;
         if end > self.fs.len(id) {
             self.fs.resize(id, end)?;
@@ -208,15 +210,14 @@ impl Wasi {
         fd: u32,
         _offset: u64,
         _len: u64,
-        _advice: u32,
+        advice: u32,
     ) -> HostResult {
         self.file(fd, NO_RIGHTS)?;
-        Ok(())
+        Ok(self.refuse_if(advice > advice::LAST, Errno::Inval)?)
     }
 
     pub(super) fn fd_sync(&mut self, _: &mut GuestMemory<'_>, fd: u32) -> HostResult {
-        self.fd(fd)?;
-        Ok(())
+        Ok(self.refuse_if(self.fd(fd)?.is_stream(), Errno::Inval)?)
     }
 
     pub(super) fn fd_datasync(&mut self, memory: &mut GuestMemory<'_>, fd: u32) -> HostResult {

@@ -1,18 +1,17 @@
 //! The functions of WASI preview 1 for file metadata and directory listings.
 //!
-//! The file system is in memory, and everything that a program sees of it is deterministic: all
-//! timestamps are the fixed time at which every program's clock starts, and listings are sorted by
-//! name.
+//! The file system is in memory, and everything that a program sees of it is deterministic: times
+//! derive from the inputs (`fs::times`), and listings are sorted by name.
 //!
 //! Each function is a method of [`Wasi`], the state of one running program, and has the parameters
 //! of the specification. Those that end in `_ptr` are addresses in the program's memory.
 
 use super::super::host_call::{Errno, GuestMemory, HostResult};
 use super::Wasi;
-use super::abi::{filetype, rights};
-use super::clock::START_TIME;
+use super::abi::{filetype, fstflags, rights};
 use super::fds::FdKind;
-use super::fs::Entry;
+use super::fs::{Entry, FileTimes, NewTime};
+use crate::request::WasmAbi;
 
 /// Files and directories are numbered separately. This offset keeps their inodes apart.
 const FIRST_FILE_INODE: u64 = 1 << 32;
@@ -40,13 +39,18 @@ impl Wasi {
         fd: u32,
         result_ptr: u32,
     ) -> HostResult {
-        let (inode, size) = match &self.fd(fd)?.kind {
+        let stat = if self.fd(fd)?.is_stream() {
             // A stream reports its descriptor as its inode.
-            FdKind::Stdin | FdKind::Stdout | FdKind::Stderr => (u64::from(fd), 0),
-            FdKind::File { id, .. } => (Entry::File(*id).inode(), self.fs.len(*id)),
-            FdKind::Directory { path, .. } => (self.fs.get(path).ok_or(Errno::Noent)?.inode(), 0),
+            filestat(filetype::UNKNOWN, fd.into(), 0, FileTimes::FIXED)
+        } else {
+            self.entry_stat(self.entry(fd)?)
         };
-        memory.write(result_ptr, &filestat(self.fd(fd)?.filetype(), inode, size))
+        memory.write(result_ptr, &stat)
+    }
+
+    /// Encodes the `filestat` of a file or directory.
+    pub(super) fn entry_stat(&mut self, entry: Entry) -> [u8; 64] {
+        filestat(entry.filetype(), entry.inode(), self.size(entry), self.fs.times(entry))
     }
 
     pub(super) fn fd_filestat_set_size(
@@ -59,17 +63,20 @@ impl Wasi {
         self.fs.resize(id, size)
     }
 
-    /// Only checks the descriptor, because timestamps are fixed.
     pub(super) fn fd_filestat_set_times(
         &mut self,
         _: &mut GuestMemory<'_>,
         fd: u32,
-        _accessed: u64,
-        _modified: u64,
-        _flags: u32,
+        accessed: u64,
+        modified: u64,
+        flags: u32,
     ) -> HostResult {
-        self.fd(fd)?;
-        Ok(())
+        if self.abi == WasmAbi::V2 {
+            self.fd(fd)?;
+            return Ok(());
+        }
+        let (accessed, modified) = new_times(accessed, modified, flags)?;
+        Ok(self.fs.set_times(self.entry(fd)?, accessed, modified)?)
     }
 
     /// Fills a buffer with directory entries, starting at the index `cookie`. Writes the number of
@@ -129,9 +136,9 @@ impl Wasi {
 }
 
 /// Encodes WASI's `filestat`.
-fn filestat(filetype: u8, inode: u64, size: u64) -> [u8; 64] {
+fn filestat(filetype: u8, inode: u64, size: u64, times: FileTimes) -> [u8; 64] {
     let (device, link_count) = (1, 1);
-    let (accessed, modified, changed) = (START_TIME, START_TIME, START_TIME);
+    let FileTimes { accessed, modified, changed } = times;
     // The file type is one byte, padded to eight.
     let fields = [device, inode, filetype.into(), link_count, size, accessed, modified, changed];
     let mut stat = [0; 64];
@@ -141,7 +148,23 @@ fn filestat(filetype: u8, inode: u64, size: u64) -> [u8; 64] {
     stat
 }
 
-/// Encodes the `filestat` of a file or directory.
-pub(super) fn entry_stat(entry: Entry, size: u64) -> [u8; 64] {
-    filestat(entry.filetype(), entry.inode(), size)
+/// Decodes the arguments for the times of access and modification.
+pub(super) fn new_times(
+    accessed: u64,
+    modified: u64,
+    flags: u32,
+) -> Result<(NewTime, NewTime), Errno> {
+    if flags & !fstflags::ALL != 0 {
+        return Err(Errno::Inval);
+    }
+    let decode = |time, given: u32, now: u32| match (flags & given != 0, flags & now != 0) {
+        (false, false) => Ok(NewTime::Unchanged),
+        (true, false) => Ok(NewTime::At(time)),
+        (false, true) => Ok(NewTime::Now),
+        (true, true) => Err(Errno::Inval),
+    };
+    Ok((
+        decode(accessed, fstflags::ATIM, fstflags::ATIM_NOW)?,
+        decode(modified, fstflags::MTIM, fstflags::MTIM_NOW)?,
+    ))
 }

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use wasmtime::{Caller, Error, Linker, Result};
 
+use self::abi::rights;
 use self::fds::Fd;
 use self::fs::FileSystem;
 use super::budget::Budget;
@@ -37,7 +38,7 @@ use crate::evaluator::Job;
 use crate::evaluator::live::Live;
 use crate::evaluator::output::{OutputSink, Stream};
 use crate::id::ContentId;
-use crate::request::{RelPath, Slot};
+use crate::request::{RelPath, Request, Slot, WasmAbi};
 use crate::stream::Spool;
 
 /// The module from which programs import these functions.
@@ -50,6 +51,7 @@ const DEFAULT_PROGRAM_NAME: &str = "program";
 /// The state of the host functions for one running program.
 #[derive(Debug)]
 pub(super) struct Wasi {
+    abi: WasmAbi,
     /// The arguments, each terminated by NUL.
     args: Vec<Vec<u8>>,
     /// The environment as `NAME=value`, each terminated by NUL.
@@ -89,6 +91,14 @@ pub(super) struct Outputs {
     pub(super) files: Vec<(RelPath, Bytes)>,
 }
 
+/// The ABI that a request asks for.
+pub(super) fn abi_of(request: &Request) -> Result<WasmAbi, Refusal> {
+    let number = request.program.abi;
+    WasmAbi::from_number(number).ok_or_else(|| {
+        Refusal::Malformed(format!("it needs ABI {number}, this evaluator has 2 and 3"))
+    })
+}
+
 impl Wasi {
     pub(super) fn new(
         job: &Job,
@@ -98,18 +108,14 @@ impl Wasi {
     ) -> Result<Self, EvalError> {
         let request = &job.request;
         let with_nul = |text: &[u8]| [text, b"\0"].concat();
-        // An input's `Slot` says where the program sees it. `None` marks a directory.
-        let inputs = job.inputs.iter().filter_map(|(slot, bytes)| match slot {
-            Slot::File(path) => Some((path, Some(bytes))),
-            Slot::Directory(path) => Some((path, None)),
-            Slot::Stdin | Slot::Name => None,
-        });
+        let abi = abi_of(request)?;
         let name = job.inputs.iter().find(|(slot, _)| *slot == Slot::Name);
         let name = name.map_or(DEFAULT_PROGRAM_NAME.as_bytes(), |(_, name)| name);
         if name.contains(&0) {
             return Err(Refusal::Arguments("the program name contains a NUL".to_owned()).into());
         }
         Ok(Self {
+            abi,
             args: [name]
                 .into_iter()
                 .chain(request.args.iter().map(String::as_bytes))
@@ -127,8 +133,8 @@ impl Wasi {
             stdout: Vec::new(),
             stderr: Vec::new(),
             output: job.output.clone(),
-            fs: FileSystem::new(inputs, limits.files, budget.clone())?,
-            fds: fds::initial(),
+            fs: FileSystem::new(job, abi, limits.files, budget.clone())?,
+            fds: fds::initial(abi),
             budget,
             elapsed_nanos: 0,
             random: None,
@@ -141,6 +147,23 @@ impl Wasi {
     #[cfg(feature = "component")]
     pub(super) fn budget(&self) -> &Budget {
         &self.budget
+    }
+
+    /// Whether the program may have an output file at this path.
+    #[cfg(feature = "component")]
+    pub(super) fn may_write(&self, path: &RelPath) -> bool {
+        self.fs.check_replaceable(path.as_str()).is_ok()
+    }
+
+    /// Fails an invalid call that ABI 2 lets pass.
+    fn refuse_if(&self, is_invalid: bool, errno: Errno) -> Result<(), Errno> {
+        if is_invalid && self.abi >= WasmAbi::V3 { Err(errno) } else { Ok(()) }
+    }
+
+    /// Fails, since no descriptor is a socket.
+    fn socket(&self, fd: u32) -> Result<(), Errno> {
+        self.fd(fd)?;
+        Err(Errno::Notsock)
     }
 
     /// The standard input. If the request has none, a program that reads it ends with a trap.
@@ -247,12 +270,13 @@ fn write_strings(
     Ok(())
 }
 
-/// Generates `FUNCTION_NAMES` and `add_to_linker` from one list of signatures. The `unsupported`
-/// functions can be imported, but return `ENOTSUP`.
+/// Generates `FUNCTION_NAMES` and `add_to_linker` from one list of signatures. Brackets after a
+/// `supported` function name the right that it needs of a descriptor. The `unsupported` functions
+/// return `ENOTSUP`; from ABI 3 on they first check that a descriptor is of the kind in brackets.
 macro_rules! preview1 {
     (
-        supported { $($name:ident($($arg:ident: $ty:ty),*);)+ }
-        unsupported { $($stub:ident($($param:ty),*);)+ }
+        supported { $($name:ident($($arg:ident: $ty:ty),*) $([$fd:ident: $right:ident])*;)+ }
+        unsupported { $($stub:ident($($param:tt),*) $([$checked:ident: $kind:ident])*;)+ }
     ) => {
         const FUNCTION_NAMES: &[&str] =
             &["proc_exit", $(stringify!($name),)+ $(stringify!($stub),)+];
@@ -262,13 +286,21 @@ macro_rules! preview1 {
         pub(super) fn add_to_linker<T: Dispatch<Wasi>>(linker: &mut Linker<T>) -> Result<()> {
             $(
                 let function = |caller: Caller<'_, T>, $($arg: $ty),*| {
-                    T::dispatch(caller, |wasi, memory| wasi.$name(memory, $($arg),*))
+                    T::dispatch(caller, |wasi, memory| {
+                        $(wasi.check_not_dropped($fd, rights::$right)?;)*
+                        wasi.$name(memory, $($arg),*)
+                    })
                 };
                 linker.func_wrap(MODULE, stringify!($name), function)?;
             )+
             $(
-                let function = |caller: Caller<'_, T>, $(_: $param),*| {
-                    T::dispatch(caller, |_, _| Err(Errno::Notsup.into()))
+                let function = |caller: Caller<'_, T>, $($param: u32),*| {
+                    T::dispatch(caller, |wasi, _| {
+                        if wasi.abi >= WasmAbi::V3 {
+                            $(wasi.$kind($checked)?;)*
+                        }
+                        Err(Errno::Notsup.into())
+                    })
                 };
                 linker.func_wrap(MODULE, stringify!($stub), function)?;
             )+
@@ -291,51 +323,56 @@ preview1! {
         random_get(buffer_ptr: u32, len: u32);
         poll_oneoff(subscriptions_ptr: u32, events_ptr: u32, count: u32, result_ptr: u32);
         sched_yield();
-        fd_advise(fd: u32, offset: u64, len: u64, advice: u32);
-        fd_allocate(fd: u32, offset: u64, len: u64);
+        fd_advise(fd: u32, offset: u64, len: u64, advice: u32) [fd: FD_ADVISE];
+        fd_allocate(fd: u32, offset: u64, len: u64) [fd: FD_ALLOCATE];
         fd_close(fd: u32);
-        fd_datasync(fd: u32);
-        fd_sync(fd: u32);
+        fd_datasync(fd: u32) [fd: FD_DATASYNC];
+        fd_sync(fd: u32) [fd: FD_SYNC];
         fd_fdstat_get(fd: u32, result_ptr: u32);
-        fd_fdstat_set_flags(fd: u32, flags: u32);
+        fd_fdstat_set_flags(fd: u32, flags: u32) [fd: FD_FDSTAT_SET_FLAGS];
         fd_fdstat_set_rights(fd: u32, base_rights: u64, inheriting: u64);
-        fd_filestat_get(fd: u32, result_ptr: u32);
-        fd_filestat_set_size(fd: u32, size: u64);
-        fd_filestat_set_times(fd: u32, accessed: u64, modified: u64, flags: u32);
-        fd_pread(fd: u32, iovs_ptr: u32, count: u32, offset: u64, nread_ptr: u32);
+        fd_filestat_get(fd: u32, result_ptr: u32) [fd: FD_FILESTAT_GET];
+        fd_filestat_set_size(fd: u32, size: u64) [fd: FD_FILESTAT_SET_SIZE];
+        fd_filestat_set_times(fd: u32, accessed: u64, modified: u64, flags: u32)
+            [fd: FD_FILESTAT_SET_TIMES];
+        fd_pread(fd: u32, iovs_ptr: u32, count: u32, offset: u64, nread_ptr: u32)
+            [fd: FD_READ] [fd: FD_SEEK];
         fd_prestat_get(fd: u32, result_ptr: u32);
         fd_prestat_dir_name(fd: u32, path_ptr: u32, len: u32);
-        fd_pwrite(fd: u32, iovs_ptr: u32, count: u32, offset: u64, nwritten_ptr: u32);
-        fd_read(fd: u32, iovs_ptr: u32, count: u32, nread_ptr: u32);
-        fd_readdir(fd: u32, buffer_ptr: u32, len: u32, cookie: u64, used_ptr: u32);
+        fd_pwrite(fd: u32, iovs_ptr: u32, count: u32, offset: u64, nwritten_ptr: u32)
+            [fd: FD_WRITE] [fd: FD_SEEK];
+        fd_read(fd: u32, iovs_ptr: u32, count: u32, nread_ptr: u32) [fd: FD_READ];
+        fd_readdir(fd: u32, buffer_ptr: u32, len: u32, cookie: u64, used_ptr: u32) [fd: FD_READDIR];
         fd_renumber(from: u32, to: u32);
-        fd_seek(fd: u32, delta: i64, whence: u32, result_ptr: u32);
-        fd_tell(fd: u32, result_ptr: u32);
-        fd_write(fd: u32, iovs_ptr: u32, count: u32, nwritten_ptr: u32);
-        path_create_directory(fd: u32, path_ptr: u32, len: u32);
-        path_filestat_get(fd: u32, lookup: u32, path_ptr: u32, len: u32, result_ptr: u32);
+        fd_seek(fd: u32, delta: i64, whence: u32, result_ptr: u32) [fd: FD_SEEK];
+        fd_tell(fd: u32, result_ptr: u32) [fd: FD_TELL];
+        fd_write(fd: u32, iovs_ptr: u32, count: u32, nwritten_ptr: u32) [fd: FD_WRITE];
+        path_create_directory(fd: u32, path_ptr: u32, len: u32) [fd: PATH_CREATE_DIRECTORY];
+        path_filestat_get(fd: u32, lookup: u32, path_ptr: u32, len: u32, result_ptr: u32)
+            [fd: PATH_FILESTAT_GET];
         path_filestat_set_times(
             fd: u32, lookup: u32, path_ptr: u32, len: u32, accessed: u64, modified: u64, flags: u32
-        );
+        ) [fd: PATH_FILESTAT_SET_TIMES];
         path_open(
             fd: u32, lookup: u32, path_ptr: u32, len: u32, oflags: u32, base_rights: u64,
             inheriting: u64, flags: u32, result_ptr: u32
-        );
-        path_readlink(fd: u32, path_ptr: u32, len: u32, buffer_ptr: u32, size: u32, used_ptr: u32);
-        path_remove_directory(fd: u32, path_ptr: u32, len: u32);
+        ) [fd: PATH_OPEN];
+        path_readlink(fd: u32, path_ptr: u32, len: u32, buffer_ptr: u32, size: u32, used_ptr: u32)
+            [fd: PATH_READLINK];
+        path_remove_directory(fd: u32, path_ptr: u32, len: u32) [fd: PATH_REMOVE_DIRECTORY];
         path_rename(
             from_fd: u32, from_ptr: u32, from_len: u32, to_fd: u32, to_ptr: u32, to_len: u32
-        );
-        path_unlink_file(fd: u32, path_ptr: u32, len: u32);
+        ) [from_fd: PATH_RENAME_SOURCE] [to_fd: PATH_RENAME_TARGET];
+        path_unlink_file(fd: u32, path_ptr: u32, len: u32) [fd: PATH_UNLINK_FILE];
     }
     unsupported {
-        path_link(u32, u32, u32, u32, u32, u32, u32);
-        path_symlink(u32, u32, u32, u32, u32);
-        proc_raise(u32);
-        sock_accept(u32, u32, u32);
-        sock_recv(u32, u32, u32, u32, u32, u32);
-        sock_send(u32, u32, u32, u32, u32);
-        sock_shutdown(u32, u32);
+        path_link(from_fd, _, _, _, to_fd, _, _) [from_fd: directory] [to_fd: directory];
+        path_symlink(_, _, fd, _, _) [fd: directory];
+        proc_raise(_);
+        sock_accept(fd, _, _) [fd: socket];
+        sock_recv(fd, _, _, _, _, _) [fd: socket];
+        sock_send(fd, _, _, _, _) [fd: socket];
+        sock_shutdown(fd, _) [fd: socket];
     }
 }
 

@@ -1,17 +1,18 @@
 //! The `path_*` functions of WASI preview 1, on an in-memory file system.
 //!
 //! Every path is relative to the directory descriptor that is passed with it. There are no
-//! symlinks, so `_lookup_flags`, which says whether to follow them, is ignored.
+//! symlinks, so `lookup_flags`, which says whether to follow them, has no effect.
 //!
 //! Each function is a method of [`Wasi`], the state of one running program, and has the parameters
 //! of the specification. Those that end in `_ptr` are addresses in the program's memory.
 
 use super::super::host_call::{Errno, GuestMemory, HostError, HostResult};
 use super::Wasi;
-use super::abi::{oflags, rights};
-use super::fds::{Fd, FdKind};
+use super::abi::{fdflags, lookupflags, oflags, rights};
+use super::fds::{DroppedRights, Fd, FdKind};
 use super::fs::{Entry, Resolved};
-use super::metadata::entry_stat;
+use super::metadata::new_times;
+use crate::request::WasmAbi;
 
 /// The checked arguments of a call that opens a path.
 pub(super) struct Opening {
@@ -19,6 +20,8 @@ pub(super) struct Opening {
     oflags: u16,
     base_rights: u64,
     flags: u16,
+    /// The rights that the directory no longer passes on.
+    withheld: u64,
 }
 
 impl Wasi {
@@ -36,6 +39,10 @@ impl Wasi {
         Ok(self.fs.resolve(base_dir, memory.path(path_ptr, path_len)?)?)
     }
 
+    fn check_lookup(&self, flags: u32) -> Result<(), Errno> {
+        self.refuse_if(flags & !lookupflags::SYMLINK_FOLLOW != 0, Errno::Inval)
+    }
+
     /// Opens a file or directory and writes the new descriptor to `result_ptr`. `base_rights` and
     /// `flags` are the rights and `fdflags` that the program requests for it.
     #[expect(clippy::too_many_arguments, reason = "the signature is WASI's")]
@@ -43,7 +50,7 @@ impl Wasi {
         &mut self,
         memory: &mut GuestMemory<'_>,
         fd: u32,
-        _lookup_flags: u32,
+        lookup_flags: u32,
         path_ptr: u32,
         path_len: u32,
         oflags: u32,
@@ -52,6 +59,7 @@ impl Wasi {
         flags: u32,
         result_ptr: u32,
     ) -> HostResult {
+        self.check_lookup(lookup_flags)?;
         let path = memory.path(path_ptr, path_len)?;
         let opening = self.check_open(fd, path, oflags, base_rights, flags)?;
         // Checks the address of the result before any file changes.
@@ -77,42 +85,48 @@ impl Wasi {
         if has(oflags::CREAT) && (has(oflags::DIRECTORY) || has_trailing_slash) {
             return Err(if has_trailing_slash { Errno::Isdir } else { Errno::Inval });
         }
-        Ok(Opening { target, oflags, base_rights, flags })
+        self.refuse_if(oflags & !oflags::ALL != 0 || flags & !fdflags::ALL != 0, Errno::Inval)?;
+        if has(oflags::CREAT) {
+            self.check_not_dropped(fd, rights::PATH_CREATE_FILE)?;
+        }
+        if has(oflags::TRUNC) {
+            self.check_not_dropped(fd, rights::PATH_FILESTAT_SET_SIZE)?;
+        }
+        let withheld = self.fd(fd)?.dropped.inheriting;
+        self.refuse_if(base_rights & withheld != 0, Errno::Notcapable)?;
+        Ok(Opening { target, oflags, base_rights, flags, withheld })
     }
 
     /// Returns the new descriptor.
     pub(super) fn open_path(&mut self, opening: Opening) -> Result<u32, HostError> {
-        let Opening { target: Resolved { path, must_be_directory }, oflags, base_rights, flags } =
-            opening;
+        let Opening { target, oflags, base_rights, flags, withheld } = opening;
+        let Resolved { path, must_be_directory, .. } = target;
         let has = |flag| oflags & flag != 0;
         let must_be_directory = must_be_directory || has(oflags::DIRECTORY);
-        let wants_write =
-            has(oflags::TRUNC) || has(oflags::CREAT) || base_rights & rights::FD_WRITE != 0;
-        let opened = match self.fs.get(&path) {
+        let wants_write = has(oflags::TRUNC) || base_rights & rights::FD_WRITE != 0;
+        let file =
+            |id| Fd::new(FdKind::File { id, position: 0 }, base_rights & rights::FILE, flags);
+        let mut opened = match self.fs.get(&path) {
             Some(_) if has(oflags::CREAT) && has(oflags::EXCL) => return Err(Errno::Exist.into()),
-            Some(Entry::Directory(_)) if wants_write => return Err(Errno::Isdir.into()),
-            Some(Entry::Directory(_)) => Fd::directory(path),
+            Some(Entry::Directory(_)) if wants_write || has(oflags::CREAT) => {
+                return Err(Errno::Isdir.into());
+            }
+            Some(Entry::Directory(_)) => Fd::directory(path, self.abi),
             Some(Entry::File(_)) if must_be_directory => return Err(Errno::Notdir.into()),
             Some(Entry::File(id)) => {
+                if wants_write {
+                    self.fs.check_writable(Entry::File(id))?;
+                }
                 if has(oflags::TRUNC) {
                     self.fs.resize(id, 0)?;
                 }
-                Fd {
-                    kind: FdKind::File { id, position: 0 },
-                    rights: base_rights & rights::FILE,
-                    flags,
-                }
+                file(id)
             }
-            None if has(oflags::CREAT) => {
-                let id = self.fs.create(&path)?;
-                Fd {
-                    kind: FdKind::File { id, position: 0 },
-                    rights: base_rights & rights::FILE,
-                    flags,
-                }
-            }
+            None if has(oflags::CREAT) => file(self.fs.create(&path)?),
             None => return Err(Errno::Noent.into()),
         };
+        opened.rights &= !withheld;
+        opened.dropped = DroppedRights { base: withheld, inheriting: withheld };
         self.open(opened)
     }
 
@@ -120,13 +134,14 @@ impl Wasi {
         &mut self,
         memory: &mut GuestMemory<'_>,
         fd: u32,
-        _lookup_flags: u32,
+        lookup_flags: u32,
         path_ptr: u32,
         path_len: u32,
         result_ptr: u32,
     ) -> HostResult {
+        self.check_lookup(lookup_flags)?;
         let entry = self.existing(&self.resolve(memory, fd, path_ptr, path_len)?)?;
-        memory.write(result_ptr, &entry_stat(entry, self.size(entry)))
+        memory.write(result_ptr, &self.entry_stat(entry))
     }
 
     /// The file or directory at a path.
@@ -144,22 +159,26 @@ impl Wasi {
         }
     }
 
-    /// Only checks that the path exists. Timestamps are fixed, to keep programs deterministic.
     #[expect(clippy::too_many_arguments, reason = "the signature is WASI's")]
     pub(super) fn path_filestat_set_times(
         &mut self,
         memory: &mut GuestMemory<'_>,
         fd: u32,
-        _lookup_flags: u32,
+        lookup_flags: u32,
         path_ptr: u32,
         path_len: u32,
-        _accessed: u64,
-        _modified: u64,
-        _time_flags: u32,
+        accessed: u64,
+        modified: u64,
+        time_flags: u32,
     ) -> HostResult {
-        let Resolved { path, .. } = self.resolve(memory, fd, path_ptr, path_len)?;
-        self.fs.get(&path).ok_or(Errno::Noent)?;
-        Ok(())
+        self.check_lookup(lookup_flags)?;
+        let target = self.resolve(memory, fd, path_ptr, path_len)?;
+        if self.abi == WasmAbi::V2 {
+            self.fs.get(&target.path).ok_or(Errno::Noent)?;
+            return Ok(());
+        }
+        let (accessed, modified) = new_times(accessed, modified, time_flags)?;
+        Ok(self.fs.set_times(self.existing(&target)?, accessed, modified)?)
     }
 
     pub(super) fn path_create_directory(
@@ -180,8 +199,13 @@ impl Wasi {
         path_ptr: u32,
         path_len: u32,
     ) -> HostResult {
-        let Resolved { path, .. } = self.resolve(memory, fd, path_ptr, path_len)?;
-        Ok(self.fs.remove_directory(&path)?)
+        let target = self.resolve(memory, fd, path_ptr, path_len)?;
+        Ok(self.remove_directory(&target)?)
+    }
+
+    pub(super) fn remove_directory(&mut self, target: &Resolved) -> Result<(), Errno> {
+        self.refuse_if(target.ends_in_dots, Errno::Inval)?;
+        self.fs.remove_directory(&target.path)
     }
 
     pub(super) fn path_unlink_file(
@@ -226,7 +250,12 @@ impl Wasi {
         {
             return Err(Errno::Notdir.into());
         }
-        self.fs.rename(&from.path, &to.path)
+        self.refuse_if(from.ends_in_dots || to.ends_in_dots, Errno::Busy)?;
+        self.fs.rename(&from.path, &to.path)?;
+        if self.abi >= WasmAbi::V3 {
+            self.move_descriptors(&from.path, &to.path)?;
+        }
+        Ok(())
     }
 
     #[expect(clippy::too_many_arguments, reason = "the signature is WASI's")]
@@ -240,8 +269,9 @@ impl Wasi {
         _buffer_len: u32,
         _result_ptr: u32,
     ) -> HostResult {
-        let Resolved { path, .. } = self.resolve(memory, fd, path_ptr, path_len)?;
-        self.fs.get(&path).ok_or(Errno::Noent)?;
+        let target = self.resolve(memory, fd, path_ptr, path_len)?;
+        self.fs.get(&target.path).ok_or(Errno::Noent)?;
+        self.refuse_if(self.existing(&target).is_err(), Errno::Notdir)?;
         // The path exists but is not a symlink.
         Err(Errno::Inval.into())
     }

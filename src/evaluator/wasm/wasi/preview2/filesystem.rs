@@ -11,7 +11,6 @@ use super::super::super::host_call::{Errno, HostError};
 use super::super::super::termination::contract_violation;
 use super::super::Wasi;
 use super::super::abi::{oflags, rights};
-use super::super::clock::START_TIME;
 use super::super::fds::{Fd, FdKind};
 use super::super::fs::{Entry, Resolved};
 use super::handles::{Handle, invalid};
@@ -23,6 +22,7 @@ use super::types::{
 };
 use super::{Context, HasWasi, Interface, define, define_resource, interface, wasi};
 use crate::limits::MAX_PATH;
+use crate::request::WasmAbi;
 
 type This = Resource<Descriptor>;
 
@@ -56,15 +56,14 @@ impl From<HostError> for Failure {
 }
 
 pub(super) fn add_to_linker(linker: &mut Linker<impl HasWasi>) -> Result<()> {
-    define(
-        &mut interface(linker, "filesystem/preopens")?,
-        "get-directories",
-        |cx, ()| match wasi(cx)?.open(Fd::directory(String::new())) {
+    define(&mut interface(linker, "filesystem/preopens")?, "get-directories", |cx, ()| {
+        let wasi = wasi(cx)?;
+        match wasi.open(Fd::directory(String::new(), wasi.abi)) {
             Ok(fd) => Ok(vec![(This::new_own(fd), "/".to_owned())]),
             Err(HostError::Stop(stop)) => Err(Error::new(stop)),
             Err(HostError::Errno(_)) => Err(contract_violation("more than 1,024 descriptors")),
-        },
-    )?;
+        }
+    })?;
     let types = &mut interface(linker, "filesystem/types")?;
     types.resource("descriptor", ResourceType::host::<Descriptor>(), |mut cx, fd| {
         wasi(&mut cx)?.close(fd).map_err(|_| invalid())
@@ -108,6 +107,7 @@ fn add_contents(types: &mut Interface<'_, impl HasWasi>) -> Result<()> {
     method(types, "read", |cx, (this, len, offset): (This, u64, u64)| {
         let wasi = wasi(cx)?;
         let (id, _) = wasi.file(this.rep(), rights::FD_READ)?;
+        wasi.fs.check_offset(offset)?;
         let bytes = chunk(wasi.fs.contents(id), offset, len);
         Ok((bytes.to_vec(), offset + bytes.len() as u64 >= wasi.fs.len(id)))
     })?;
@@ -125,7 +125,10 @@ fn add_contents(types: &mut Interface<'_, impl HasWasi>) -> Result<()> {
         let (id, _) = wasi.file(this.rep(), rights::FD_WRITE)?;
         Ok(wasi.fs.resize(id, size)?)
     })?;
-    method(types, "advise", |_, _: (This, u64, u64, Advice)| Ok(()))?;
+    method(types, "advise", |cx, (this, ..): (This, u64, u64, Advice)| {
+        let wasi = wasi(cx)?;
+        Ok(wasi.refuse_if(wasi.directory(this.rep()).is_ok(), Errno::Badf)?)
+    })?;
     method(types, "sync", |_, _: (This,)| Ok(()))?;
     method(types, "sync-data", |_, _: (This,)| Ok(()))
 }
@@ -141,7 +144,6 @@ fn open_stream<T: 'static>(
     Ok(wasi.new_handle(Handle::File(id, position))?)
 }
 
-/// Timestamps are fixed, so setting them only checks that the file exists.
 fn add_metadata(types: &mut Interface<'_, impl HasWasi>) -> Result<()> {
     method(types, "get-flags", |cx, (this,): (This,)| {
         let fd = wasi(cx)?.fd(this.rep())?;
@@ -174,10 +176,21 @@ fn add_metadata(types: &mut Interface<'_, impl HasWasi>) -> Result<()> {
         let wasi = wasi(cx)?;
         Ok(wasi.entry_of(&this).is_ok_and(|entry| wasi.entry_of(&other) == Ok(entry)))
     })?;
-    method(types, "set-times", |_, _: (This, NewTimestamp, NewTimestamp)| Ok(()))?;
+    method(types, "set-times", |cx, (this, accessed, modified): (This, _, _)| {
+        let wasi = wasi(cx)?;
+        if wasi.abi >= WasmAbi::V3 {
+            wasi.set_times(wasi.entry_of(&this)?, accessed, modified)?;
+        }
+        Ok(())
+    })?;
     method(types, "set-times-at", |cx, params| {
-        let (this, _, path, _, _): (This, PathFlags, WasmStr, NewTimestamp, NewTimestamp) = params;
-        entry_at(cx, &this, &path).map(drop)
+        let (this, _, path, accessed, modified): (This, PathFlags, WasmStr, _, _) = params;
+        let entry = entry_at(cx, &this, &path)?;
+        let wasi = wasi(cx)?;
+        if wasi.abi >= WasmAbi::V3 {
+            wasi.set_times(entry, accessed, modified)?;
+        }
+        Ok(())
     })
 }
 
@@ -233,8 +246,8 @@ fn add_paths(types: &mut Interface<'_, impl HasWasi>) -> Result<()> {
         Ok(wasi(cx)?.fs.create_directory(&path)?)
     })?;
     method(types, "remove-directory-at", |cx, (this, path): (This, WasmStr)| {
-        let path = resolve(cx, &this, &path)?.path;
-        Ok(wasi(cx)?.fs.remove_directory(&path)?)
+        let path = resolve(cx, &this, &path)?;
+        Ok(wasi(cx)?.remove_directory(&path)?)
     })?;
     method(types, "unlink-file-at", |cx, (this, path): (This, WasmStr)| {
         let path = resolve(cx, &this, &path)?;
@@ -282,22 +295,27 @@ fn entry_at(
 
 impl Wasi {
     fn entry_of(&self, descriptor: &This) -> Result<Entry, Errno> {
-        match &self.fd(descriptor.rep())?.kind {
-            FdKind::File { id, .. } => Ok(Entry::File(*id)),
-            FdKind::Directory { path, .. } => self.fs.get(path).ok_or(Errno::Noent),
-            FdKind::Stdin | FdKind::Stdout | FdKind::Stderr => Err(Errno::Badf),
-        }
+        self.entry(descriptor.rep())
     }
 
-    fn stat(&self, entry: Entry) -> DescriptorStat {
-        let time = Some(Datetime::from_nanos(START_TIME));
+    fn set_times(
+        &mut self,
+        entry: Entry,
+        accessed: NewTimestamp,
+        modified: NewTimestamp,
+    ) -> Result<(), Errno> {
+        self.fs.set_times(entry, accessed.try_into()?, modified.try_into()?)
+    }
+
+    fn stat(&mut self, entry: Entry) -> DescriptorStat {
+        let times = self.fs.times(entry);
         DescriptorStat {
             kind: entry.into(),
             link_count: 1,
             size: self.size(entry),
-            accessed: time,
-            modified: time,
-            changed: time,
+            accessed: Some(Datetime::from_nanos(times.accessed)),
+            modified: Some(Datetime::from_nanos(times.modified)),
+            changed: Some(Datetime::from_nanos(times.changed)),
         }
     }
 }

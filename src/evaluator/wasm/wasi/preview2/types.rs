@@ -6,7 +6,7 @@
 use wasmtime::component::{ComponentType, Lift, Lower, Resource, flags};
 
 use super::super::super::host_call::Errno;
-use super::super::fs::Entry;
+use super::super::fs::{Entry, NewTime};
 
 // The types of resources.
 pub(super) struct Descriptor;
@@ -50,6 +50,24 @@ pub(super) enum NewTimestamp {
     Now,
     #[component(name = "timestamp")]
     Timestamp(Datetime),
+}
+
+impl TryFrom<NewTimestamp> for NewTime {
+    type Error = Errno;
+
+    fn try_from(time: NewTimestamp) -> Result<Self, Errno> {
+        match time {
+            NewTimestamp::NoChange => Ok(Self::Unchanged),
+            NewTimestamp::Now => Ok(Self::Now),
+            NewTimestamp::Timestamp(Datetime { nanoseconds: 1_000_000_000.., .. }) => {
+                Err(Errno::Inval)
+            }
+            NewTimestamp::Timestamp(Datetime { seconds, nanoseconds }) => {
+                let nanos = std::time::Duration::new(seconds, nanoseconds).as_nanos();
+                nanos.try_into().map(Self::At).map_err(|_| Errno::Inval)
+            }
+        }
+    }
 }
 
 #[derive(ComponentType, Lower)]
@@ -190,9 +208,10 @@ impl From<Errno> for ErrorCode {
             Errno::Nospc => Self::InsufficientSpace,
             Errno::Notdir => Self::NotDirectory,
             Errno::Notempty => Self::NotEmpty,
-            Errno::Notsup => Self::Unsupported,
+            Errno::Notsock | Errno::Notsup => Self::Unsupported,
             Errno::Spipe => Self::InvalidSeek,
-            Errno::Notcapable => Self::NotPermitted,
+            Errno::Rofs => Self::ReadOnly,
+            Errno::Notcapable | Errno::Perm => Self::NotPermitted,
         }
     }
 }

@@ -11,19 +11,26 @@
 //! Invariant: every copied or written byte and every path is charged to the evaluation's [`Budget`]
 //! of host memory. Exceeding it ends the evaluation, so such errors need no rollback.
 
+mod access;
+mod inputs;
+#[cfg(test)]
+mod tests;
+mod times;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use self::inputs::Inputs;
+use self::times::Timeline;
+pub(super) use self::times::{FileTimes, NewTime};
 use super::super::budget::{Budget, Usage};
 use super::super::host_call::{Errno, HostError};
-use super::super::limits::{MAX_DIRECTORIES, MAX_FILE_NAME_BYTES};
-use crate::error::{EvalError, LimitHit, Refusal};
+use super::super::limits::MAX_FILE_NAME_BYTES;
+use crate::error::LimitHit;
 use crate::limits::{MAX_OUTPUT_FILES, MAX_PATH};
-use crate::request::RelPath;
-
-/// An empty directory that every program gets for temporary files.
-const TEMP_DIRECTORY: &str = "tmp";
+use crate::request::WasmAbi;
+use crate::request::mounts::MountTable;
 
 /// The index of a file's content in `FileSystem::files`. The content exists until its path and all
 /// its descriptors are gone.
@@ -44,6 +51,8 @@ pub(super) struct Resolved {
     pub(super) path: String,
     /// Whether the original path ended in `/`, `.` or `..`.
     pub(super) must_be_directory: bool,
+    /// Whether its last part was `.` or `..`, which cannot be removed or renamed.
+    pub(super) ends_in_dots: bool,
 }
 
 #[derive(Debug)]
@@ -66,14 +75,19 @@ struct File {
 /// The files and directories of one evaluation.
 #[derive(Debug)]
 pub(super) struct FileSystem {
+    abi: WasmAbi,
     /// All files and directories by path.
     entries: BTreeMap<String, Entry>,
+    /// The paths of the directories in `entries`, by inode.
+    directory_paths: BTreeMap<u64, String>,
     /// The contents of files, by [`FileId`].
     files: Vec<File>,
     /// Unused indices of `files`.
     free_ids: Vec<FileId>,
-    /// The inputs as they were given, to find out at the end which files differ.
-    inputs: BTreeMap<String, Bytes>,
+    inputs: Inputs,
+    /// The table of the request, with `/tmp` added.
+    mounts: Option<MountTable>,
+    timeline: Timeline,
     /// The inode of the most recently created directory. The root has 1.
     last_directory_inode: u64,
     /// How many more directories the program may create.
@@ -86,72 +100,8 @@ pub(super) struct FileSystem {
 }
 
 impl FileSystem {
-    /// Creates a file system with `/tmp` and these inputs. `None` as contents means a directory.
-    /// `max_outputs` limits the number of output files.
-    pub(super) fn new<'a>(
-        inputs: impl Iterator<Item = (&'a RelPath, Option<&'a Bytes>)>,
-        max_outputs: u64,
-        budget: Budget,
-    ) -> Result<Self, EvalError> {
-        let mut fs = Self {
-            entries: BTreeMap::from([(String::new(), Entry::Directory(1))]),
-            files: Vec::new(),
-            free_ids: Vec::new(),
-            inputs: BTreeMap::new(),
-            last_directory_inode: 1,
-            directories_left: MAX_DIRECTORIES,
-            output_count: 0,
-            max_outputs,
-            budget,
-        };
-        for (path, bytes) in inputs {
-            let path = path.as_str();
-            let Some(bytes) = bytes else {
-                fs.add_directories(path)?;
-                continue;
-            };
-            fs.add_directories(parent(path).unwrap_or_default())?;
-            if fs.get(path).is_some() {
-                return Err(file_directory_conflict(path));
-            }
-            let id = fs.files.len();
-            fs.files.push(File {
-                data: Data::Input(bytes.clone()),
-                ref_count: 1,
-                is_output: false,
-            });
-            fs.add(path, Entry::File(id))?;
-            // `inputs` stores the path once more.
-            fs.budget.charge(Usage::name(path))?;
-            fs.inputs.insert(path.to_owned(), bytes.clone());
-        }
-        if fs.get(TEMP_DIRECTORY).is_none() {
-            fs.add_directories(TEMP_DIRECTORY)?;
-        }
-        Ok(fs)
-    }
-
-    /// Creates a directory and its missing ancestors, like `mkdir -p`.
-    fn add_directories(&mut self, path: &str) -> Result<(), EvalError> {
-        // If a directory exists, those above it do too.
-        if matches!(self.get(path), Some(Entry::Directory(_))) {
-            return Ok(());
-        }
-        for end in path.match_indices('/').map(|(end, _)| end).chain([path.len()]) {
-            match self.get(&path[..end]) {
-                Some(Entry::Directory(_)) => {}
-                Some(Entry::File(_)) => return Err(file_directory_conflict(&path[..end])),
-                None => {
-                    self.last_directory_inode += 1;
-                    self.add(&path[..end], Entry::Directory(self.last_directory_inode))?;
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Resolves `path` against the directory `base`. All parts but the last must exist. Absolute
-    /// paths, and paths that would leave the root, are refused.
+    /// paths, and paths that would leave `base` (in ABI 2: the root), are refused.
     pub(super) fn resolve(&self, base: &str, path: &str) -> Result<Resolved, Errno> {
         if path.is_empty() {
             return Err(Errno::Noent);
@@ -161,7 +111,7 @@ impl FileSystem {
         }
         let mut resolved = base.to_owned();
         for part in path.split('/') {
-            if part.is_empty() || part == "." {
+            if part.is_empty() || (part == "." && self.abi == WasmAbi::V2) {
                 continue;
             }
             match self.get(&resolved) {
@@ -169,7 +119,13 @@ impl FileSystem {
                 Some(Entry::File(_)) => return Err(Errno::Notdir),
                 None => return Err(Errno::Noent),
             }
+            if part == "." {
+                continue;
+            }
             if part == ".." {
+                if resolved == base && self.abi >= WasmAbi::V3 {
+                    return Err(Errno::Notcapable);
+                }
                 let parent = parent(&resolved).ok_or(Errno::Notcapable)?.len();
                 resolved.truncate(parent);
                 continue;
@@ -186,12 +142,10 @@ impl FileSystem {
                 return Err(Errno::Nametoolong);
             }
         }
-        let must_be_directory = path.ends_with('/')
-            || path.ends_with("/.")
-            || path.ends_with("/..")
-            || path == "."
-            || path == "..";
-        Ok(Resolved { path: resolved, must_be_directory })
+        let ends_in_dots =
+            matches!(path.trim_end_matches('/').rsplit('/').next(), Some("." | ".."));
+        let must_be_directory = ends_in_dots || path.ends_with('/');
+        Ok(Resolved { path: resolved, must_be_directory, ends_in_dots })
     }
 
     pub(super) fn get(&self, path: &str) -> Option<Entry> {
@@ -202,12 +156,17 @@ impl FileSystem {
     fn add(&mut self, path: &str, entry: Entry) -> Result<(), LimitHit> {
         self.budget.charge(Usage::name(path))?;
         self.entries.insert(path.to_owned(), entry);
+        if let Entry::Directory(inode) = entry {
+            self.directory_paths.insert(inode, path.to_owned());
+        }
         Ok(())
     }
 
     fn remove(&mut self, path: &str) {
-        if self.entries.remove(path).is_some() {
-            self.budget.refund(Usage::name(path));
+        let Some(entry) = self.entries.remove(path) else { return };
+        self.budget.refund(Usage::name(path));
+        if let Entry::Directory(inode) = entry {
+            self.directory_paths.remove(&inode);
         }
     }
 
@@ -230,6 +189,7 @@ impl FileSystem {
 
     /// Creates an empty file at an unused path.
     pub(super) fn create(&mut self, path: &str) -> Result<FileId, HostError> {
+        self.check_replaceable(path)?;
         let id = self.free_ids.pop().unwrap_or(self.files.len());
         let file = File { data: Data::Written(Vec::new()), ref_count: 1, is_output: false };
         match self.files.get_mut(id) {
@@ -241,6 +201,8 @@ impl FileSystem {
             return Err(error);
         }
         self.add(path, Entry::File(id))?;
+        self.record_change_of_parent(path);
+        self.timeline.record_change(Entry::File(id));
         Ok(id)
     }
 
@@ -250,7 +212,8 @@ impl FileSystem {
     /// evaluation.
     fn mark_as_output(&mut self, id: FileId) -> Result<(), HostError> {
         if !self.files[id].is_output {
-            if self.output_count >= MAX_OUTPUT_FILES {
+            // The reply must have room for the list of removed inputs.
+            if self.output_count + usize::from(self.mounts.is_some()) >= MAX_OUTPUT_FILES {
                 return Err(Errno::Nospc.into());
             }
             if self.output_count as u64 >= self.max_outputs {
@@ -266,9 +229,13 @@ impl FileSystem {
         if self.get(path).is_some() {
             return Err(Errno::Exist.into());
         }
+        self.check_replaceable(path)?;
         self.directories_left = self.directories_left.checked_sub(1).ok_or(Errno::Nospc)?;
         self.last_directory_inode += 1;
-        self.add(path, Entry::Directory(self.last_directory_inode))?;
+        let directory = Entry::Directory(self.last_directory_inode);
+        self.add(path, directory)?;
+        self.record_change_of_parent(path);
+        self.timeline.record_change(directory);
         Ok(())
     }
 
@@ -280,8 +247,11 @@ impl FileSystem {
             Some(Entry::Directory(_)) if self.subtree(path).next().is_some() => {
                 Err(Errno::Notempty)
             }
-            Some(Entry::Directory(_)) => {
+            Some(directory @ Entry::Directory(_)) => {
+                self.check_replaceable(path)?;
                 self.remove(path);
+                self.record_change_of_parent(path);
+                self.timeline.forget(directory);
                 self.directories_left += 1;
                 Ok(())
             }
@@ -293,7 +263,9 @@ impl FileSystem {
             None => Err(Errno::Noent),
             Some(Entry::Directory(_)) => Err(Errno::Isdir),
             Some(Entry::File(id)) => {
+                self.check_replaceable(path)?;
                 self.remove(path);
+                self.record_change_of_parent(path);
                 self.release(id);
                 Ok(())
             }
@@ -302,6 +274,8 @@ impl FileSystem {
 
     pub(super) fn rename(&mut self, from: &str, to: &str) -> Result<(), HostError> {
         let moved = self.get(from).ok_or(Errno::Noent)?;
+        self.check_replaceable(from)?;
+        self.check_replaceable(to)?;
         if from == to {
             return Ok(());
         }
@@ -333,6 +307,8 @@ impl FileSystem {
             self.remove(&path);
             self.add(&format!("{to}{}", &path[from.len()..]), entry)?;
         }
+        self.record_change_of_parent(from);
+        self.record_change_of_parent(to);
         Ok(())
     }
 
@@ -352,6 +328,7 @@ impl FileSystem {
         if let Data::Written(bytes) = std::mem::replace(&mut file.data, Data::Input(Bytes::new())) {
             self.budget.refund(Usage::contents(bytes.len() as u64));
         }
+        self.timeline.forget(Entry::File(id));
         self.free_ids.push(id);
     }
 
@@ -368,6 +345,21 @@ impl FileSystem {
 
     /// Sets the length of a file. New bytes are zero.
     pub(super) fn resize(&mut self, id: FileId, len: u64) -> Result<(), HostError> {
+        self.check_offset(len)?;
+        self.set_len(id, len)?;
+        self.timeline.record_change(Entry::File(id));
+        Ok(())
+    }
+
+    /// Refuses a size or offset that is negative as an `off_t`.
+    pub(super) fn check_offset(&self, offset: u64) -> Result<(), Errno> {
+        if self.abi >= WasmAbi::V3 && offset.cast_signed() < 0 {
+            return Err(Errno::Inval);
+        }
+        Ok(())
+    }
+
+    fn set_len(&mut self, id: FileId, len: u64) -> Result<(), HostError> {
         let old_len = self.writable(id, len)?.len() as u64;
         self.budget.charge(Usage::contents(len.saturating_sub(old_len)))?;
         let new_len = usize::try_from(len).map_err(|_| Errno::Nospc)?;
@@ -383,13 +375,15 @@ impl FileSystem {
 
     /// Writes at a position. A gap before it is filled with zeros.
     pub(super) fn write(&mut self, id: FileId, offset: u64, bytes: &[u8]) -> Result<(), HostError> {
+        self.check_offset(offset)?;
         let end = offset.saturating_add(bytes.len() as u64);
         if end > self.len(id) {
-            self.resize(id, end)?;
+            self.set_len(id, end)?;
         }
         let content = self.writable(id, u64::MAX)?;
         let offset = usize::try_from(offset).map_err(|_| Errno::Nospc)?;
         content[offset..offset + bytes.len()].copy_from_slice(bytes);
+        self.timeline.record_change(Entry::File(id));
         Ok(())
     }
 
@@ -408,25 +402,6 @@ impl FileSystem {
             Data::Input(_) => unreachable!("the input was copied above"),
         }
     }
-
-    /// The files that are new or differ from the input at their path, sorted by path. Deletions are
-    /// not reported.
-    pub(super) fn into_changed(mut self) -> Vec<(RelPath, Bytes)> {
-        let mut changed = Vec::new();
-        for (path, entry) in &self.entries {
-            let Entry::File(id) = entry else { continue };
-            let data = std::mem::replace(&mut self.files[*id].data, Data::Input(Bytes::new()));
-            let bytes = match data {
-                Data::Input(bytes) => bytes,
-                Data::Written(bytes) => bytes.into(),
-            };
-            if self.inputs.get(path) == Some(&bytes) {
-                continue;
-            }
-            changed.push((path.parse().expect("every path in the map is normalised"), bytes));
-        }
-        changed
-    }
 }
 
 /// The rest of `full` after the directory `dir`: `b/c` for `a` and `a/b/c`. `None` if it is not
@@ -436,50 +411,11 @@ fn strip_directory<'a>(dir: &str, full: &'a str) -> Option<&'a str> {
     (!name.is_empty()).then_some(name)
 }
 
-fn file_directory_conflict(path: &str) -> EvalError {
-    Refusal::Arguments(format!("input `{path}` is both a file and a directory")).into()
-}
-
 /// The parent directory. `None` for the root.
 fn parent(path: &str) -> Option<&str> {
     if path.is_empty() {
         None
     } else {
         Some(path.rsplit_once('/').map_or("", |(parent, _)| parent))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_a_program_frees_takes_no_memory_and_counts_no_more() {
-        let budget = Budget::new(1 << 20);
-        let mut fs = FileSystem::new(std::iter::empty(), 10, budget.clone()).unwrap();
-        let id = fs.create("a").unwrap();
-        fs.resize(id, 1 << 20).unwrap();
-        assert_eq!(budget.remaining(), 0);
-        fs.resize(id, 10).unwrap();
-        assert_eq!(budget.remaining(), (1 << 20) - 10);
-        let Data::Written(bytes) = &fs.files[id].data else { panic!("the program made it") };
-        assert!(bytes.capacity() <= 20, "{}", bytes.capacity());
-        fs.rename("a", "b").unwrap();
-        fs.unlink("b").unwrap();
-        assert_eq!(budget.remaining(), 1 << 20);
-    }
-
-    #[test]
-    fn folders_of_inputs_count_as_names() {
-        // 2,000 folders, whose paths take four megabytes.
-        let deep = |first: usize| format!("{first}{}", "/x".repeat(2_000)).parse().unwrap();
-        let paths: Vec<RelPath> = (0..10).map(deep).collect();
-        let new = |n: usize| {
-            let empty = Bytes::new();
-            let inputs = paths[..n].iter().map(|path| (path, Some(&empty)));
-            FileSystem::new(inputs, 10, Budget::new(0)).map(|fs| fs.entries.len())
-        };
-        assert_eq!(new(5).unwrap(), 2 + 5 * 2_001);
-        assert!(matches!(new(10), Err(EvalError::Limit(LimitHit::Names { .. }))));
     }
 }
