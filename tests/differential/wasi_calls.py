@@ -62,6 +62,9 @@ CALLS = {
     "path_rename": "i32 i32 i32 i32 i32 i32",
     "fd_filestat_set_size": "i32 i64",
     "fd_prestat_get": "i32 i32",
+    "fd_filestat_set_times": "i32 i64 i64 i32",
+    "path_filestat_set_times": "i32 i32 i32 i32 i64 i64 i32",
+    "sock_shutdown": "i32 i32",
 }
 
 
@@ -118,6 +121,9 @@ class Sequence:
             "path_rename": lambda: (3, *self.name(), 3, *self.name()),
             "fd_filestat_set_size": lambda: (free, size),
             "fd_prestat_get": lambda: (fd, BUFFER),
+            "fd_filestat_set_times": lambda: (fd, 1, 2, pick.randrange(16)),
+            "path_filestat_set_times": lambda: (3, 1, *self.name(), 1, 2, pick.randrange(1, 16)),
+            "sock_shutdown": lambda: (fd, 1),
         }[name]()
         return name, arguments
 
@@ -193,8 +199,9 @@ def here(module, work):
         raise RuntimeError(run.stderr.decode())
 
 
-# Differences that are meant: (call, here, wasmtime). `dup2` accepts a closed number, a folder can
-# be told from a closed number by reading it, and rights are those that a program asked for.
+# Differences that are meant: (call, here, wasmtime). A closed standard stream can be the target of
+# `fd_renumber`, a folder can be told from a closed number by reading it, and rights are those that
+# a program asked for.
 MEANT = {
     ("fd_renumber", "ok", "badf"),
     ("fd_read", "isdir", "badf"),

@@ -17,7 +17,7 @@ pub(super) const WORLD: &[u8] = include_bytes!("../../../../examples/guests/worl
 const TEXT: &str = concat!(
     include_str!("../../../values/request.rs"),
     include_str!("../../../values/error.rs"),
-    include_str!("../wasi/fs.rs"),
+    include_str!("../wasi/fs/mod.rs"),
     include_str!("../wasi/fds.rs")
 );
 

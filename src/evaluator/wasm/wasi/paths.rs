@@ -172,12 +172,13 @@ impl Wasi {
         time_flags: u32,
     ) -> HostResult {
         self.check_lookup(lookup_flags)?;
-        let target = self.resolve(memory, fd, path_ptr, path_len)?;
         if self.abi == WasmAbi::V2 {
+            let target = self.resolve(memory, fd, path_ptr, path_len)?;
             self.fs.get(&target.path).ok_or(Errno::Noent)?;
             return Ok(());
         }
         let (accessed, modified) = new_times(accessed, modified, time_flags)?;
+        let target = self.resolve(memory, fd, path_ptr, path_len)?;
         Ok(self.fs.set_times(self.existing(&target)?, accessed, modified)?)
     }
 
