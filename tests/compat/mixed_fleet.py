@@ -163,6 +163,19 @@ def place(asker, worker):
     expect("the node that ran it", json.loads(line)["node"], worker_id)
 
 
+def refuse_later_abi(asker, worker):
+    """The jobs of a map that an old node refuses run elsewhere."""
+    cli, program = asker.version.cli, GUESTS / "crc32c.wasm"
+    (asker.folder / "mounted").mkdir()
+    names = [f"mounted/{number}" for number in range(16)]
+    for name in names:
+        (asker.folder / name).write_text(name)
+    expect_refusal("ABI 3", cli, asker, "run", "--on", worker.version.status(worker)["node"],
+                   "--dir-ro", "mounted", program, names[0])
+    lines = cli(asker, "map", "--dir-ro", "mounted", program, ":::", *names).splitlines()
+    expect("the files of the map", [line.split()[-1] for line in lines], names)
+
+
 def use(client, node):
     """A client of the other version has its answers recorded, and the node's own finds them."""
     own, text = node.version, f"{client.name} client of {node.name}"
@@ -359,6 +372,7 @@ def with_one_release(old, new, start):
     else:
         for asker, worker in ((old1, new1), (new1, old2)):
             step(f"{asker.name} runs a program on {worker.name}", place, asker, worker)
+        step("an old node refuses wasm ABI 3", refuse_later_abi, new1, old2)
         step("an old founder withdraws a new node's answer", withdraw, old1, new1, old2)
         step("a new founder has an old administrator", administer, new, old, start)
         step("an old founder has a new administrator", administer, old, new, start)

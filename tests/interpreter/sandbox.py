@@ -1,0 +1,135 @@
+"""Runs Python in wasm on a fleet of two nodes, and compares it with the CPython that runs this.
+
+run.sh starts it. The interpreter is compiled once, by `evalmesh publish`.
+"""
+
+import gzip
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+import evalmesh
+from harness import ROOT, Mesh, binary_under_test, enter_namespaces, wait_for
+from python_sandbox import SOLUTION
+
+INTERPRETER = ROOT / "target/interpreter/python.wasm"
+TABLE = ROOT / "examples/interpreter/sales.csv"
+WITH_BYTECODE = "import sys; sys.dont_write_bytecode = False\n"
+
+
+def native(args, files):
+    """What CPython prints, and the files that it makes."""
+    with tempfile.TemporaryDirectory() as folder:
+        for name, content in files.items():
+            Path(folder, name).write_bytes(content)
+        done = subprocess.run([sys.executable, "-B", *args], cwd=folder, input=b"print(6 * 7)",
+                              env={**os.environ, "NAME": "value"}, capture_output=True, check=False)
+        made = {it.name: it.read_bytes() for it in Path(folder).iterdir() if it.name not in files}
+    return done, made
+
+
+class Interpreter(unittest.TestCase):
+    def succeed(self, code, **options):
+        result = evalmesh.run(INTERPRETER, ["-c", code], **options)
+        self.assertEqual((result.status, result.stderr.decode()), (0, ""))
+        return result
+
+    def test_the_agent_gets_the_file_of_cpython_from_a_peer_that_compiles_nothing(self):
+        _, made = native(["-c", SOLUTION], {"data.csv": TABLE.read_bytes()})
+        agent = [sys.executable, ROOT / "examples/python_sandbox.py", INTERPRETER, TABLE]
+        # The second run would compute here, if it missed.
+        for machine in [peer, "here"]:
+            lines = mesh.client(*agent, machine)
+            self.assertEqual([it[:8] for it in lines[:-1]], ["status 1", "status 0"])
+            self.assertEqual(Path("report.csv").read_bytes(), made["report.csv"])
+            os.remove("report.csv")
+        self.assertNotIn("computed", "".join(lines))
+        self.assertIn("remote 1; compiled 0", mesh.text("status", "-v", data="b"))
+
+    def test_the_examples_of_the_guide_run(self):
+        guide = (ROOT / "docs/guides/wasm.md").read_text()
+        blocks = re.findall(r"^```python\n(.*?)^```", guide, re.MULTILINE | re.DOTALL)
+        self.assertTrue(blocks)
+        Path("python.wasm").symlink_to(INTERPRETER)
+        mesh.client(sys.executable, "-c", "\n".join(blocks))
+
+    def test_the_runner_behaves_like_python(self):
+        files = {"runner.py": b"import sys; print(__name__, sys.argv[1:])", "a.json": b"[1]"}
+        for args in [
+            ["runner.py", "-c", ""],
+            ["-"],
+            ["-m", "json.tool", "a.json"],
+            ["-c", "import os, runner; print(os.environ['NAME'], input(), 'é')", "a"],
+            ["-c", "import atexit; atexit.register(print, 'last'); exit(42)"],
+            ["-c", "raise SystemExit('text')"],
+            ["-c", "file = open('left open', 'w'); file.write('text'); 1 / 0"],
+            ["-c", "1 +"],
+            ["-c", "import pickle\nclass A: pass\nprint(type(pickle.loads(pickle.dumps(A()))))"],
+            ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
+        ]:
+            with self.subTest(args):
+                wanted, made = native(args, files)
+                found = evalmesh.run(INTERPRETER, args, files=files, stdin="print(6 * 7)",
+                                     env={"NAME": "value"})
+                self.assertEqual(found.stderr.splitlines()[-1:], wanted.stderr.splitlines()[-1:])
+                self.assertNotIn(b"runner.py", found.stderr)
+                self.assertEqual((found.status, found.stdout, found.files),
+                                 (wanted.returncode, wanted.stdout, made))
+
+    def test_an_archive_that_is_left_open_is_complete(self):
+        result = self.succeed("import gzip; file = gzip.open('a.gz', 'wb'); file.write(b'text')")
+        self.assertEqual(gzip.decompress(result.files["a.gz"]), b"text")
+
+    def test_random_numbers_differ_between_requests(self):
+        code = "import random; print(random.random())"
+        self.assertNotEqual(self.succeed(code).stdout, self.succeed(code + " ").stdout)
+
+    def test_bytecode_of_an_earlier_run_is_not_used_after_an_edit(self):
+        files = {}
+        for number in range(4):
+            # First the caller edits the module, and then the program itself does.
+            code = "import m; print(m.X)"
+            if number < 2:
+                files["m.py"] = f"X = {number}"
+            else:
+                code = f"open('m.py', 'w').write('X = {number}'); {code}"
+            result = self.succeed(WITH_BYTECODE + code, files=files)
+            self.assertEqual(int(result.stdout), number)
+            self.assertTrue(any(name.endswith(".pyc") for name in result.files))
+            files |= result.files
+
+    def test_modules_that_a_run_writes_and_edits_are_imported(self):
+        code = """for number, name in enumerate("aab"):
+            open(f"{name}.py", "w").write(f"X = {number}")
+            print(__import__(name).X, end="")
+            del sys.modules[name]"""
+        self.assertEqual(self.succeed(WITH_BYTECODE + code).stdout, b"012")
+
+    def test_a_component_sets_times_but_changes_nothing_that_is_read_only(self):
+        os.mkdir("lib")
+        shutil.copy(TABLE, "lib/a")
+        code = "import os; os.utime('tmp', (1, 2)); print(os.stat('tmp')[7:9])"
+        self.assertEqual(self.succeed(code).stdout, b"(1, 2)\n")
+        for change in ["open('lib/a', 'a')", "os.utime('lib/a')", "os.rename('lib', 'b')"]:
+            result = evalmesh.run(INTERPRETER, ["-c", f"import os; {change}"], dirs={"lib": "lib"})
+            self.assertIn(b"Read-only file system", result.stderr)
+
+
+if __name__ == "__main__":
+    enter_namespaces()
+    with tempfile.TemporaryDirectory() as work:
+        mesh = Mesh(binary_under_test(), work)
+        os.chdir(mesh.project)
+        os.environ |= {"EVALMESH": str(mesh.binary), "EVALMESH_DATA": f"{work}/a"}
+        published = mesh.run("publish", INTERPRETER, "--to", f"{work}/code", "--source", "test")
+        signer = re.search(r"signed by (\w+)", published.stderr.decode())[1]
+        options = ["--no-gpu", "--artifacts", f"{work}/code", "--artifact-signer", signer]
+        with mesh.up("a", *options), mesh.up("b", *options):
+            peer = mesh.join("b")
+            wait_for("b", lambda: [it["state"] for it in mesh.json("status")["peers"]] == ["alive"])
+            unittest.main()
