@@ -127,9 +127,14 @@ fn files_count_as_output() {
     };
     let reply = run(make(1 << 20)).unwrap();
     assert_eq!(reply.files[0].data.len(), 1 << 20);
-    for size in [(1 << 20) + 1, i64::MAX as u64, u64::MAX] {
+    for size in [(1 << 20) + 1, i64::MAX as u64] {
         assert_eq!(limit(make(size)), LimitHit::Output { bound: 1 << 20 });
     }
+    // From ABI 3 on, a negative size is an invalid call.
+    let mut negative = make(u64::MAX);
+    assert_eq!(run(negative.clone()).unwrap().files[0].data.len(), 0);
+    negative.program.abi = 2;
+    assert_eq!(limit(negative), LimitHit::Output { bound: 1 << 20 });
 }
 
 #[test]
