@@ -14,6 +14,7 @@ use crate::live::OutputSoFar;
 use crate::net::NetError;
 use crate::node::control::{CallError, ClientError};
 use crate::node::{FleetError, StartError};
+use crate::reply::{Payload, Reply};
 use crate::slot::SlotError;
 
 /// The error of a command.
@@ -55,6 +56,15 @@ impl Failure {
     #[cfg(any(feature = "gpu", feature = "wasm"))]
     pub(super) fn in_line(self, path: &Path, line: usize) -> Self {
         Self { message: format!("{}:{line}: {}", path.display(), self.message), ..self }
+    }
+
+    /// Adds the output of a program that had ended before this failure.
+    pub(super) fn after(self, reply: &Reply) -> Self {
+        let bytes = |it: &Option<Payload>| {
+            it.as_ref().and_then(Payload::bytes).map_or_else(Vec::new, |bytes| bytes.to_vec())
+        };
+        let output = OutputSoFar { stdout: bytes(&reply.stdout), stderr: bytes(&reply.stderr) };
+        Self { output: Some(Box::new(output)), ..self }
     }
 
     /// A program that is not there, or cannot be read.

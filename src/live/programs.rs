@@ -3,6 +3,7 @@
 
 use crate::client::Host;
 use crate::error::EvalError;
+use crate::limits::MAX_PAYLOAD;
 use crate::node::control::calls;
 use crate::node::fleet::machines;
 use crate::node::streams::unanswered_name;
@@ -24,8 +25,8 @@ impl OutputSoFar {
         output.extend_from_slice(bytes);
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.stdout.len() + self.stderr.len()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.stdout.is_empty() && self.stderr.is_empty()
     }
 }
 
@@ -51,27 +52,32 @@ impl Host {
     /// The output of a request that has just ended with this error, as far as a node still has it.
     pub(crate) async fn output_so_far(&self, request: Request, error: &EvalError) -> OutputSoFar {
         let mut output = OutputSoFar::default();
-        if request.program.engine != Engine::Wasm || !matches!(error, EvalError::Limit(_)) {
+        let (Engine::Wasm, EvalError::Limit(limit)) = (request.program.engine, error) else {
             return output;
-        }
+        };
         let Ok(Ok(id)) = self.blocking(move || request.id()).await else { return output };
         let mut cursor =
             Cursor { run: None, position: 0, credit: u32::MAX, profile: Profile::Preview };
+        let mut read = 0;
         while let Ok(Outcome::Chunks(batch)) =
-            self.operate(unanswered_name(id), None, Op::Next(cursor)).await
+            self.operate(unanswered_name(id, limit), None, Op::Next(cursor)).await
         {
-            // Another caller may have started the program again.
-            if batch.first != cursor.position || batch.pieces.is_empty() {
+            if batch.pieces.is_empty() {
                 break;
+            }
+            // The run of an equal call has overtaken this one.
+            if batch.first != cursor.position {
+                output = OutputSoFar::default();
             }
             for piece in &batch.pieces {
                 output.append(piece.channel, &piece.data);
+                read += piece.data.len() as u64;
             }
-            if !batch.has_more || output.len() as u64 >= crate::limits::MAX_PAYLOAD {
+            if !batch.has_more || read >= MAX_PAYLOAD {
                 break;
             }
             cursor.run = Some(batch.run);
-            cursor.position += batch.pieces.len() as u64;
+            cursor.position = batch.first + batch.pieces.len() as u64;
         }
         output
     }

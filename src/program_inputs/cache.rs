@@ -40,7 +40,7 @@ impl FileCache {
         if let Some(bytes) = stamp.and_then(|stamp| self.files().by_stamp.get(&stamp).cloned()) {
             return Ok(bytes);
         }
-        let settled = stamp.filter(|stamp| stamp.is_settled());
+        let settled = stamp.filter(|stamp| stamp.is_settled() && !may_change_unnoticed(path));
         let bytes = hashed_once(read_found(path, metadata)?);
         // The files of `/proc` change without their stamps, and their lengths give them away.
         if let Some(stamp) = settled
@@ -55,6 +55,19 @@ impl FileCache {
     fn files(&self) -> MutexGuard<'_, Files> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Writes through a memory map need not change the file's times.
+#[cfg(unix)]
+fn may_change_unnoticed(path: &Path) -> bool {
+    use crate::observe::{Opened, is_open};
+
+    path.canonicalize().map_or(true, |path| is_open(&path, Opened::ForWriting))
+}
+
+#[cfg(not(unix))]
+fn may_change_unnoticed(_: &Path) -> bool {
+    true
 }
 
 impl Files {

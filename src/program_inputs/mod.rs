@@ -90,6 +90,7 @@ impl Inputs {
         self.add(Found { name, path: path.to_owned(), metadata, is_in_mount: false })
     }
 
+    /// Add outer directories first. Directories of the same name are merged.
     pub(crate) fn add_directory(
         &mut self,
         name: &str,
@@ -99,12 +100,22 @@ impl Inputs {
         let name = inner_name(name)?;
         let root = path.canonicalize().map_err(InputError::unreadable(path))?;
         let entries = list(&root).map_err(InputError::unreadable(path))?;
-        if !name.is_empty() {
+        if !name.is_empty() && !self.mounts.0.contains_key(&name) {
+            self.hide(&name);
             self.add_empty_directory(file_name(&name)?, path)?;
         }
         self.add_entries(&name, entries, &mut vec![root])?;
         self.mounts.0.insert(name, access);
         Ok(())
+    }
+
+    /// Drops what an outer mount has at and below this name.
+    fn hide(&mut self, name: &str) {
+        let is_hidden = |it: &RelPath| Path::new(it.as_str()).starts_with(name);
+        for hidden in self.files.extract_if(.., |file| is_hidden(&file.name)) {
+            self.bytes -= hidden.metadata.len();
+        }
+        self.request.inputs.retain(|slot, _| !matches!(slot, Slot::Directory(it) if is_hidden(it)));
     }
 
     /// `open` has the real paths of the directories that are being read, the mount's first.

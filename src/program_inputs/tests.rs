@@ -58,6 +58,21 @@ fn a_file_that_becomes_a_link_is_not_read() {
 }
 
 #[test]
+fn an_inner_mount_hides_what_the_outer_one_has_there() {
+    let (outer, inner) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    fs::create_dir_all(outer.path().join("d/hidden")).unwrap();
+    for name in ["d/hidden/a", "d2"] {
+        fs::write(outer.path().join(name), "").unwrap();
+    }
+    let mut inputs = inputs();
+    inputs.add_directory("/", outer.path(), Access::Writable).unwrap();
+    inputs.add_directory("d", inner.path(), Access::Writable).unwrap();
+    let slots: Vec<_> = read(inputs).unwrap().request.inputs.into_keys().collect();
+    let [table, file, directory] = [RESERVED_FILE, "d2", "d"].map(|it| it.parse().unwrap());
+    assert_eq!(slots, [Slot::File(table), Slot::File(file), Slot::Directory(directory)]);
+}
+
+#[test]
 fn sizes_are_added_up_before_anything_is_read() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("sparse");
@@ -68,10 +83,12 @@ fn sizes_are_added_up_before_anything_is_read() {
     assert!(matches!(second, Err(InputError::TooLarge(_))));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn a_file_is_read_again_only_after_a_change() {
     let (file, cache) = (tempfile::NamedTempFile::new().unwrap(), FileCache::default());
-    let path = file.path();
+    let (writer, path) = file.into_parts();
+    let path = &path;
     for content in ["one", "two"] {
         fs::write(path, content).unwrap();
         assert_eq!(cache.read(path).unwrap(), content);
@@ -80,10 +97,17 @@ fn a_file_is_read_again_only_after_a_change() {
     while !Stamp::of(&metadata).unwrap().is_settled() {
         std::thread::sleep(Duration::from_millis(100));
     }
+    let while_open = cache.read(path).unwrap();
+    assert_ne!(cache.read(path).unwrap().as_ptr(), while_open.as_ptr(), "it may be mapped");
+    drop(writer);
+    // A child of another test may have the descriptor until its `exec`.
+    while crate::observe::is_open(path, crate::observe::Opened::ForWriting) {
+        std::thread::yield_now();
+    }
     let first = cache.read(path).unwrap();
     assert_eq!(cache.read(path).unwrap().as_ptr(), first.as_ptr());
     fs::write(path, "six").unwrap();
-    file.as_file().set_modified(metadata.modified().unwrap()).unwrap();
+    File::open(path).unwrap().set_modified(metadata.modified().unwrap()).unwrap();
     assert_eq!(cache.read(path).unwrap(), "six");
 }
 

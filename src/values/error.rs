@@ -82,6 +82,7 @@ impl EvalError {
     #[must_use]
     pub fn hint(&self) -> Option<&'static str> {
         Some(match self {
+            _ if self.is_of_older_node() => "upgrade the node that was to run it, and restart it",
             Self::Refused(refusal) => return refusal.hint(),
             Self::Limit(LimitHit::Deadline { .. }) => "give it more time with --timeout",
             Self::Limit(LimitHit::CompileTime { .. } | LimitHit::CompileMemory { .. }) => {

@@ -60,6 +60,42 @@ fn an_edit_during_the_run_is_kept() {
 }
 
 #[test]
+fn a_file_that_was_hidden_from_the_program_or_is_half_written_replaces_none() {
+    let home = home();
+    fs::write(home.folder.path("other"), "other").unwrap();
+    for (options, inputs, status) in [
+        ("run --dir d --file d/a=other --entry exit", "", 125),
+        ("map --dir d --file d/a={} --entry exit", "::: other", 1),
+        ("run --file d/a --output-dir . --entry trap", "", 134),
+    ] {
+        let args: Vec<_> =
+            options.split(' ').chain([ENDINGS]).chain(inputs.split_whitespace()).collect();
+        assert_eq!(
+            (home.ran(&args).2, content(&home, "d/a").as_str()),
+            (status, "old"),
+            "{options}"
+        );
+    }
+    let twice = [
+        "map", "--dir", "d", "--file", "x={}", "--entry", "exit", ENDINGS, ":::", "other", ENDINGS,
+    ];
+    let (_, told, code) = home.ran(&twice);
+    assert!(code == 0 && told.contains("the same change to d/a; it counts once"), "{told}");
+}
+
+#[cfg(unix)]
+#[test]
+fn a_renamed_file_keeps_its_mode() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let home = home();
+    fs::write(home.folder.path("d/a"), "before\n").unwrap();
+    fs::set_permissions(home.folder.path("d/a"), fs::Permissions::from_mode(0o700)).unwrap();
+    home.ran(&["run", "--dir", "d", "--entry", "rename", ENDINGS]);
+    assert_eq!(fs::metadata(home.folder.path("d/z")).unwrap().permissions().mode() & 0o777, 0o700);
+}
+
+#[test]
 fn a_limit_is_named_after_the_output_so_far() {
     let home = home();
     let grow = ["--memory", "1MiB", "--entry", "grow", ENDINGS];

@@ -63,7 +63,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("former_methods", &["ledger", "fabric", "cassette", "net", "sim"]),
     ("observe", &[]),
     ("commands", &["node", "observe", "client", "memo"]),
-    ("program_inputs", &["memo"]),
+    ("program_inputs", &["memo", "observe"]),
     ("serve", &["node", "client", "memo", "live", "tools", "program_inputs"]),
     ("build_cache", &["node", "client", "memo", "tools", "serve"]),
     (

@@ -12,7 +12,7 @@ import {
 } from "node:worker_threads";
 
 import { EvalmeshError, LimitExceeded, NodeLost, Trap, messageOf } from "./errors.js";
-import { type Input, type OutputWithFiles, type ProgramOptions, map, run } from "./programs.js";
+import { type Input, type Output, type ProgramOptions, map, run, snapshot } from "./programs.js";
 
 const START_MILLIS = 60_000;
 /** Subclasses come first. */
@@ -43,8 +43,8 @@ let link: Link | undefined;
 export function runSync(
   module: string | Uint8Array,
   options: ProgramOptions = {},
-): OutputWithFiles {
-  return ask({ module, options })[0] as OutputWithFiles;
+): Output {
+  return ask({ module, options })[0] as Output;
 }
 
 /** As `map`, but blocks the thread until all outcomes are there. */
@@ -52,8 +52,9 @@ export function mapSync(
   module: string | Uint8Array,
   inputs: Iterable<Input>,
   options: ProgramOptions = {},
-): (OutputWithFiles | EvalmeshError)[] {
-  return ask({ module, inputs: [...inputs], options }) as (OutputWithFiles | EvalmeshError)[];
+): (Output | EvalmeshError)[] {
+  const listed = Array.from(inputs, snapshot);
+  return ask({ module, inputs: listed, options }) as (Output | EvalmeshError)[];
 }
 
 function ask(job: Job): unknown[] {

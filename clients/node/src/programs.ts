@@ -1,5 +1,6 @@
 /** Runs wasm programs on the node and its fleet. */
 
+import { statSync } from "node:fs";
 import { isAbsolute, sep } from "node:path";
 
 import {
@@ -52,15 +53,12 @@ export interface Output {
   stderr: Uint8Array;
   origin: string;
   id: string | null;
-}
-
-export interface OutputWithFiles extends Output {
   /** The files that the program has created or changed, by their names without a leading `/`. */
   files: Record<string, Uint8Array>;
 }
 
 type Channel = "stdout" | "stderr";
-type OnOutput = (channel: Channel, data: Uint8Array) => void;
+type OnOutput = (channel: "stdout" | "stderr", data: Uint8Array) => void;
 
 /**
  * Runs a wasm program, given as a path or as bytes, unless its outcome is cached. `onOutput` gets
@@ -69,7 +67,7 @@ type OnOutput = (channel: Channel, data: Uint8Array) => void;
 export async function run(
   module: string | Uint8Array,
   { onOutput, check, ...options }: ProgramOptions & { onOutput?: OnOutput } = {},
-): Promise<OutputWithFiles> {
+): Promise<Output> {
   const seen: Record<Channel, Buffer[]> = { stdout: [], stderr: [] };
   let end: unknown;
   try {
@@ -89,9 +87,9 @@ export async function run(
   } catch (error) {
     if (!(error instanceof ProgramError)) throw error;
     // A node that is lost cannot say what the program had written.
-    for (const channel of ["stdout", "stderr"] as const) {
-      const bytes = Buffer.concat(seen[channel]);
-      if (bytes.length > error[channel].length) error[channel] = bytes;
+    if (error.stdout.length + error.stderr.length === 0) {
+      error.stdout = Buffer.concat(seen.stdout);
+      error.stderr = Buffer.concat(seen.stderr);
     }
     throw error;
   }
@@ -108,8 +106,8 @@ export async function* map(
   module: string | Uint8Array,
   inputs: Iterable<Input>,
   { check, ...options }: ProgramOptions = {},
-): AsyncGenerator<OutputWithFiles | EvalmeshError, void> {
-  const request = { ...requestOf(module, options), inputs: Array.from(inputs, inputOf) };
+): AsyncGenerator<Output | EvalmeshError, void> {
+  const request = requestOf(module, options, inputs);
   for await (const { name, data } of events("/v1/map", request)) {
     if (name !== "result") continue;
     const { error } = data as { error?: unknown };
@@ -150,28 +148,54 @@ function asLost(error: unknown): never {
   throw hasKind(error, "unavailable") ? new NodeLost("unavailable", messageOf(error)) : error;
 }
 
-function requestOf(module: string | Uint8Array, options: ProgramOptions): object {
-  return {
-    ...inputOf(options),
-    module: typeof module === "string" ? absolute(module) : module,
-    dirs: byName("dirs", options.dirs, absolute),
-  };
+function requestOf(
+  module: string | Uint8Array,
+  options: ProgramOptions,
+  inputs?: Iterable<Input>,
+): object {
+  for (const name of ["cpu", "memory", "output"] as const) {
+    // JSON has no NaN, and `null` would mean the default.
+    if (Number.isNaN(options[name])) throw new TypeError(`\`${name}\` is not a number`);
+  }
+  const common = snapshot(options);
+  const listed = inputs && Array.from(inputs, snapshot);
+  const dirs = byName("dirs", options.dirs, absolute);
+  const paths = Object.values(dirs ?? {});
+  for (const file of [common, ...(listed ?? [])].flatMap((it) => Object.values(it.files ?? {}))) {
+    if (typeof file === "object" && "path" in file) paths.push(file.path);
+  }
+  // The node checks that it sees the same files.
+  const inodes = paths.length ? Object.fromEntries(paths.map(withInode)) : undefined;
+  const located = typeof module === "string" ? absolute(module) : module;
+  return { ...common, module: located, dirs, inodes, inputs: listed };
 }
 
-function inputOf(input: Input): object {
+function withInode(path: string): [string, string] {
+  try {
+    const { dev, ino } = statSync(path, { bigint: true });
+    return [path, `${dev}:${ino}`];
+  } catch {
+    return [path, "none"];
+  }
+}
+
+/** An input as it is now. A generator may use its buffers again for the next one. */
+export function snapshot(input: Input): Input {
+  if (typeof input !== "object") throw new TypeError("an input must be an object");
+  const copy = <T>(it: T) => (it instanceof Uint8Array ? new Uint8Array(it) : it);
   const files = byName("files", input.files, (file) => {
-    if (typeof file === "string" || file instanceof Uint8Array) return file;
+    if (typeof file === "string" || file instanceof Uint8Array) return copy(file);
     if (typeof file?.path === "string") return { path: absolute(file.path) };
     throw new TypeError("a file must be a string, a Uint8Array or { path }");
   });
-  return { ...input, files };
+  return { ...input, args: input.args?.slice(), stdin: copy(input.stdin), files };
 }
 
-function byName<T>(
+function byName<T, U>(
   option: string,
   values: Record<string, T> | undefined,
-  convert: (value: T) => unknown,
-): object | undefined {
+  convert: (value: T) => U,
+): Record<string, U> | undefined {
   if (values === undefined) return undefined;
   if (typeof values !== "object" || Symbol.iterator in values) {
     throw new TypeError(`\`${option}\` must be an object whose keys are the names in the program`);
@@ -184,7 +208,7 @@ function absolute(path: string): string {
   return isAbsolute(path) ? path : process.cwd() + sep + path;
 }
 
-function outcomeOf(data: unknown, check?: boolean): OutputWithFiles | Trap {
+function outcomeOf(data: unknown, check?: boolean): Output | Trap {
   type Described = Output & { written?: { path: string; data: unknown }[]; attachments?: unknown };
   const { written = [], ...output } = data as Described;
   delete output.attachments;

@@ -4,9 +4,9 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 
-import { LimitExceeded, NodeLost, Trap, mapSync, run, runSync } from "evalmesh";
+import { LimitExceeded, NodeLost, Trap, map, mapSync, run, runSync } from "evalmesh";
 
-import { ROOT, mortalNode } from "./support.js";
+import { ROOT, collect, mortalNode } from "./support.js";
 
 const ENDINGS = join(ROOT, "tests/fixtures/endings.wasm");
 const COMPRESS = join(ROOT, "examples/guests/compress.wasm");
@@ -34,6 +34,17 @@ test("a limit and a trap are errors with the output so far", async () => {
   ok(mapSync(ENDINGS, [{}], grow)[0] instanceof LimitExceeded);
   equal((await run(ENDINGS, { entry: "trap" })).trap, "unreachable executed");
   await rejects(run(ENDINGS, { entry: "trap", check: true }), { constructor: Trap, stdout });
+});
+
+test("inputs that share a buffer stay different", async () => {
+  function* inputs() {
+    const stdin = Buffer.alloc(1);
+    for (const letter of "ab") yield { stdin: stdin.fill(letter) };
+  }
+  const rot13 = join(ROOT, "examples/guests/rot13.wasm");
+  for (const outputs of [mapSync(rot13, inputs()), await collect(map(rot13, inputs()))]) {
+    equal(outputs.map((it) => "stdout" in it && String(it.stdout)).join(""), "no");
+  }
 });
 
 test("a lost node is an error with the output so far", async () => {

@@ -53,6 +53,34 @@ def test_a_limit_has_its_name_and_the_output_so_far(node, entry, limit, bound):
         assert error.stdout == BEFORE * (9_999 if entry == "flood" else 1)
 
 
+def test_calls_of_one_request_each_get_the_output_of_their_limit(node):
+    for lines in (9_000, 10):
+        errors = evalmesh.map(ENDINGS, [Input()] * 10, entry="flood", output=7 * (lines + 1))
+        assert {error.stdout for error in errors} == {BEFORE * lines}
+
+
+def test_a_limit_holds_once_the_caller_without_one_has_left(node):
+    async def watched(**limits):
+        printed = asyncio.Event()
+        run = evalmesh.arun(ENDINGS, entry="spin", on_output=lambda *_: printed.set(), **limits)
+        task = asyncio.create_task(run)
+        await printed.wait()
+        return task
+
+    async def both():
+        first, second = await watched(), await watched(cpu=0.1, timeout=60)
+        first.cancel()
+        await second
+
+    with pytest.raises(evalmesh.LimitExceeded, match="processor time"):
+        asyncio.run(both())
+
+
+def test_a_path_that_means_another_file_to_the_node_is_refused(node):
+    with pytest.raises(evalmesh.Error, match="another file system"):
+        evalmesh.run(CRC, ["a"], files={"a": Path("/proc/self/cmdline")})
+
+
 def test_a_trap_raises_only_with_check(node):
     assert evalmesh.run(ENDINGS, entry="trap").trap == "unreachable executed"
     with pytest.raises(evalmesh.Trap, match="unreachable") as raised:

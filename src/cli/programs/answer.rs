@@ -85,7 +85,9 @@ impl PrintArgs {
         with_outputs: bool,
         data: &DataDir,
     ) -> Result<(), Failure> {
-        let unwritten = mounts.write(answer, self.output_dir.as_deref())?;
+        let unwritten = mounts
+            .write(answer, self.output_dir.as_deref())
+            .map_err(|it| it.after(&answer.reply))?;
         if self.json {
             return print_bytes(format!("{}\n", answer_json(answer, took)).as_bytes());
         }

@@ -5,7 +5,8 @@
 //! host. By default the name is the normalized path: `./a` becomes `a`, and `/etc/hosts` becomes
 //! `etc/hosts` below the virtual root.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
@@ -27,6 +28,25 @@ pub(crate) struct Mounts {
     mounts: Vec<Mount>,
     /// The contents that the program was given, by their real paths.
     given: BTreeMap<PathBuf, Bytes>,
+    files: Vec<NamedFile>,
+    /// The files that another run has changed in the same way, which is said once.
+    written_twice: RefCell<BTreeSet<PathBuf>>,
+}
+
+/// A file of `--file`. It hides that of a mount with its name.
+pub(crate) struct NamedFile {
+    name: String,
+    /// Its real path. A pipe has none, and keeps the one that was given.
+    path: PathBuf,
+}
+
+impl NamedFile {
+    pub(crate) fn new(name: &str, path: &Path) -> Result<Self, Failure> {
+        Ok(Self {
+            name: inner_name(name)?,
+            path: path.canonicalize().unwrap_or_else(|_| path.to_owned()),
+        })
+    }
 }
 
 struct Mount {
@@ -53,7 +73,7 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
         }
     }
     mounts.sort_by_key(|mount| mount.name.len());
-    Ok(Mounts { mounts, given: BTreeMap::new() })
+    Ok(Mounts { mounts, ..Mounts::default() })
 }
 
 /// Splits `[NAME=]PATH`.
@@ -103,11 +123,13 @@ impl Mounts {
         files: &[String],
     ) -> Result<Request, Failure> {
         let mut inputs = Inputs::new(request);
-        for (name, path) in files.iter().map(|file| split_mapping(file)) {
-            inputs.add_file(name, path)?;
-        }
         for Mount { name, path, access } in &self.mounts {
             inputs.add_directory(name, path, *access)?;
+        }
+        for (name, path) in files.iter().map(|file| split_mapping(file)) {
+            let file = NamedFile::new(name, path)?;
+            inputs.add_file(name, &file.path)?;
+            self.files.push(file);
         }
         let complete = inputs.read(|path, found| {
             let bytes = Bytes::from(read_found(path, found)?);
@@ -148,49 +170,89 @@ impl Mounts {
         answer: &Answer,
         output_dir: Option<&Path>,
     ) -> Result<usize, Failure> {
+        self.write_job(answer, output_dir, &[])
+    }
+
+    /// As [`Self::write`], for a job of `map` that has got these files besides.
+    pub(crate) fn write_job(
+        &self,
+        answer: &Answer,
+        output_dir: Option<&Path>,
+        own_files: &[NamedFile],
+    ) -> Result<usize, Failure> {
+        let removed = self.removed_paths(answer);
+        let (mut targets, mut unwritten, mut withheld) = (Vec::new(), 0, 0);
         // Such a program has left its files half written.
         let has_trapped = matches!(answer.reply.status, Status::Trap(_));
-        let (mut targets, mut unwritten, mut withheld) = (Vec::new(), 0, 0);
         for file in answer.reply.written_files() {
             let name = file.path.as_str();
-            match (self.find_writable(name), output_dir) {
-                (Some(_), _) if has_trapped => withheld += 1,
-                (Some((mount, name)), _) => {
-                    let replaces = self.given_at(&mount.path, name);
-                    targets.push(Target { dir: &mount.path, name, file, replaces });
+            let (dir, name, replaces) = match (self.find_writable(name), output_dir) {
+                (Some((mount, relative)), _) if !has_trapped => {
+                    let path = mount.path.join(relative);
+                    let hiding = self.files.iter().chain(own_files).rfind(|it| it.name == name);
+                    let was_seen = hiding
+                        .is_none_or(|it| path.canonicalize().is_ok_and(|real| real == it.path));
+                    let given = self.given_at(&mount.path, relative).filter(|_| was_seen);
+                    (&*mount.path, relative, given.map_or(Replaces::Nothing, Replaces::Only))
                 }
-                (None, Some(dir)) => {
-                    targets.push(Target { dir, name, file, replaces: Replaces::Anything })
+                (None, Some(dir)) if !has_trapped || !dir.join(name).exists() => {
+                    (dir, name, self.given_at(dir, name).map_or(Replaces::Anything, Replaces::Only))
                 }
-                (None, None) => unwritten += 1,
+                (None, None) => {
+                    unwritten += 1;
+                    continue;
+                }
+                _ => {
+                    withheld += 1;
+                    continue;
+                }
+            };
+            let is_source = |it: &&Removed<'_>| {
+                it.content.is_some() && it.content == file.data.bytes().map(|bytes| &bytes[..])
+            };
+            let moved_from = removed.iter().find(is_source).map(|it| it.path.as_path());
+            targets.push(Target { dir, name, file, replaces, moved_from });
+        }
+        for path in
+            write_back::write_all(&targets).map_err(|error| error.into_failure(answer.id))?
+        {
+            if self.written_twice.borrow_mut().insert(path.clone()) {
+                let path = printable(&path.to_string_lossy());
+                note!("evalmesh: several runs have made the same change to {path}; it counts once");
             }
         }
-        write_back::write_all(&targets).map_err(|error| error.into_failure(answer.id))?;
         if withheld > 0 {
             note!("evalmesh: the program has trapped, so {withheld} files are not written back");
         }
         if !has_trapped {
-            self.name_removed(answer);
+            for Removed { path, .. } in &removed {
+                let path = printable(&path.to_string_lossy());
+                note!("evalmesh: kept {path}, which the program has removed or renamed");
+            }
         }
         Ok(unwritten)
     }
 
-    /// What the program was given from a path below a mount.
-    fn given_at(&self, dir: &Path, name: &str) -> Replaces<'_> {
+    /// What the program was given from `dir/name`.
+    fn given_at(&self, dir: &Path, name: &str) -> Option<&[u8]> {
         // The file may be gone by now, or be a symlink to the one that was read.
         let paths = [dir.canonicalize().map(|dir| dir.join(name)), dir.join(name).canonicalize()];
-        let given = paths.iter().flatten().find_map(|path| self.given.get(path));
-        given.map_or(Replaces::Nothing, |bytes| Replaces::Only(bytes))
+        paths.iter().flatten().find_map(|path| Some(&self.given.get(path)?[..]))
     }
 
-    fn name_removed(&self, answer: &Answer) {
-        for name in answer.reply.removed_inputs() {
-            if let Some((mount, name)) = self.find_writable(&name) {
-                let path = printable(&mount.path.join(name).to_string_lossy());
-                note!("evalmesh: kept {path}, which the program has removed or renamed");
-            }
-        }
+    fn removed_paths(&self, answer: &Answer) -> Vec<Removed<'_>> {
+        let removed = |name: &String| {
+            let (mount, name) = self.find_writable(name)?;
+            Some(Removed { path: mount.path.join(name), content: self.given_at(&mount.path, name) })
+        };
+        answer.reply.removed_inputs().iter().filter_map(removed).collect()
     }
+}
+
+/// A file or directory of this machine whose copy the program has removed or renamed.
+struct Removed<'a> {
+    path: PathBuf,
+    content: Option<&'a [u8]>,
 }
 
 impl From<InputError> for Failure {

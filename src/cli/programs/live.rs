@@ -142,7 +142,7 @@ async fn collect(mut events: impl Stream<Item = Event<Chunk, Timed>> + Unpin) ->
         match events.next().await {
             Some(Event::Chunk(chunk)) => seen.append(chunk.channel, &chunk.data),
             Some(Event::End(Err(mut failure))) => {
-                if failure.output.as_ref().is_none_or(|kept| kept.len() < seen.len()) {
+                if failure.output.as_ref().is_none_or(|kept| kept.is_empty()) {
                     failure.output = Some(Box::new(seen));
                 }
                 return Err(failure);

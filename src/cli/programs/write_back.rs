@@ -3,10 +3,11 @@
 //! Invariant: nothing is written through a symlink, outside of the given directories, or into
 //! `.git`. Answers may come from other machines, so their files are not trusted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tempfile::TempPath;
 
@@ -21,6 +22,8 @@ pub(super) struct Target<'a> {
     pub(super) name: &'a str,
     pub(super) file: &'a OutputFile,
     pub(super) replaces: Replaces<'a>,
+    /// The file that the program seems to have renamed to this one, which passes on its mode.
+    pub(super) moved_from: Option<&'a Path>,
 }
 
 /// What may be lost when a file is written.
@@ -36,16 +39,20 @@ pub(super) enum Replaces<'a> {
 #[derive(Debug)]
 pub(super) enum WriteError {
     /// The file is not the one that the program saw.
-    Changed(PathBuf),
+    Changed {
+        path: PathBuf,
+        written: usize,
+    },
     Failed(PathBuf, io::Error),
 }
 
 impl WriteError {
     pub(super) fn into_failure(self, id: ContentId) -> Failure {
         let message = match self {
-            Self::Changed(path) => format!(
-                "{} has changed during the run, or was not given to the program, so no file is \
-                 written; run it again, or see its files with `evalmesh get {id} --output-dir DIR`",
+            Self::Changed { path, written } => format!(
+                "{} has changed during the run, or was not given to the program; it is kept, and \
+                 {written} other files are written. Run the program again, or see its files with \
+                 `evalmesh get {id} --output-dir DIR`",
                 path.display()
             ),
             Self::Failed(path, error) => format!("cannot write {}: {error}", path.display()),
@@ -54,51 +61,88 @@ impl WriteError {
     }
 }
 
-pub(super) fn write_all(targets: &[Target<'_>]) -> Result<(), WriteError> {
-    let mut made = Vec::new();
-    let result = stage_and_rename(targets, &mut made);
-    if result.is_err() {
-        for directory in made.iter().rev() {
-            // This fails only if somebody else has put a file there.
-            let _ = fs::remove_dir(directory);
-        }
+/// Returns the files that somebody else had changed in the same way.
+pub(super) fn write_all(targets: &[Target<'_>]) -> Result<Vec<PathBuf>, WriteError> {
+    let mut result = Ok(Vec::new());
+    if targets.is_empty() {
+        return result;
     }
+    let write = &mut || {
+        let mut made = Vec::new();
+        result = stage_and_rename(targets, &mut made);
+        if result.is_err() {
+            for directory in made.iter().rev() {
+                // One that has a file by now stays.
+                let _ = fs::remove_dir(directory);
+            }
+        }
+    };
+    #[cfg(unix)]
+    crate::observe::delay_signals(write);
+    #[cfg(not(unix))]
+    write();
     result
 }
 
 /// Adds the directories that it creates to `made`.
-fn stage_and_rename(targets: &[Target<'_>], made: &mut Vec<PathBuf>) -> Result<(), WriteError> {
+fn stage_and_rename(
+    targets: &[Target<'_>],
+    made: &mut Vec<PathBuf>,
+) -> Result<Vec<PathBuf>, WriteError> {
+    // Two runs that end together would otherwise both find their files unchanged.
+    let _locks = lock_directories(targets);
     // By their real paths, since one directory can be mounted under two names.
     let mut staged: BTreeMap<PathBuf, (&Target<'_>, TempPath)> = BTreeMap::new();
+    let mut written_twice = Vec::new();
     for target in targets {
         if matches!(target.replaces, Replaces::Only(given) if given == target.bytes()) {
             continue;
         }
         let failed = |error| WriteError::Failed(target.path(), error);
         let path = make_parents(target.dir, Path::new(target.name), made).map_err(failed)?;
-        let Some(temporary) = target.stage(&path).map_err(failed)? else { continue };
+        let Some(temporary) = target.stage(&path).map_err(failed)? else {
+            if !matches!(target.replaces, Replaces::Anything) {
+                written_twice.push(target.path());
+            }
+            continue;
+        };
         let other = staged.insert(path, (target, temporary));
         if other.is_some_and(|(other, _)| other.bytes() != target.bytes()) {
             return Err(failed(io::Error::other("the program has written it under two names")));
         }
     }
-    // As late as possible, so that little time is left for an edit that goes unnoticed.
-    for (path, (target, _)) in &staged {
-        let is_unchanged = match target.replaces {
-            Replaces::Anything => true,
-            Replaces::Nothing => path.symlink_metadata().is_err(),
-            Replaces::Only(given) => has_content(path, given),
-        };
-        // Another run may just have written the same.
-        if !is_unchanged && (path.is_symlink() || !has_content(path, target.bytes())) {
-            return Err(WriteError::Changed(target.path()));
-        }
+    if let Some((_, (target, _))) = staged.iter().find(|(path, (it, _))| !it.may_replace(path)) {
+        return Err(WriteError::Changed { path: target.path(), written: 0 });
     }
-    // A rename leaves the targets of symlinks and hard links untouched.
-    for (path, (target, temporary)) in staged {
+    for (written, (path, (target, temporary))) in staged.into_iter().enumerate() {
+        // Thousands of renames take long enough for an edit.
+        if !target.may_replace(&path) {
+            return Err(WriteError::Changed { path: target.path(), written });
+        }
+        // A rename leaves the targets of symlinks and hard links untouched.
         temporary.persist(path).map_err(|it| WriteError::Failed(target.path(), it.error))?;
     }
-    Ok(())
+    Ok(written_twice)
+}
+
+/// Waits for other runs that write to these directories. It goes on without a lock that the file
+/// system lacks, or that is held for long, as by `flock DIR evalmesh run`.
+fn lock_directories(targets: &[Target<'_>]) -> Vec<File> {
+    const PAUSE: Duration = Duration::from_millis(2);
+    const MAX_PAUSES: u32 = 1000;
+    let guarded = targets.iter().filter(|it| !matches!(it.replaces, Replaces::Anything));
+    let paths: BTreeSet<_> = guarded.filter_map(|it| it.dir.canonicalize().ok()).collect();
+    let directories: Vec<_> = paths.iter().flat_map(File::open).collect();
+    let mut pauses = 0;
+    for directory in &directories {
+        while matches!(directory.try_lock(), Err(fs::TryLockError::WouldBlock))
+            && pauses < MAX_PAUSES
+        {
+            std::thread::sleep(PAUSE);
+            pauses += 1;
+        }
+    }
+    directories
 }
 
 impl Target<'_> {
@@ -108,6 +152,14 @@ impl Target<'_> {
 
     fn bytes(&self) -> &[u8] {
         self.file.data.bytes().map_or(&[], |bytes| bytes)
+    }
+
+    fn may_replace(&self, path: &Path) -> bool {
+        match self.replaces {
+            Replaces::Anything => true,
+            Replaces::Nothing => path.symlink_metadata().is_err(),
+            Replaces::Only(given) => has_content(path, given),
+        }
     }
 
     /// Writes the content beside `path`. `None` if the file has it already, and so keeps its time.
@@ -122,12 +174,18 @@ impl Target<'_> {
         {
             return Ok(None);
         }
+        // A rename asks only for the permissions of the directory.
+        #[cfg(unix)]
+        if old.is_some() && !matches!(self.replaces, Replaces::Anything) {
+            rustix::fs::access(path, rustix::fs::Access::WRITE_OK)?;
+        }
         // The file's own name is left out, since it may be as long as a name can be.
         let mut temporary = tempfile::Builder::new()
             .prefix(".evalmesh.")
             .make_in(path.with_file_name(""), |path| File::create_new(path))?;
         let file = temporary.as_file_mut();
-        let permissions = match old {
+        let moved = self.moved_from.and_then(|path| path.metadata().ok());
+        let permissions = match moved.map(|it| it.permissions()).or(old) {
             Some(old) => old,
             None => file.metadata()?.permissions(),
         };
@@ -193,8 +251,14 @@ mod tests {
     fn write(dir: &Path, names: &[(&str, Replaces<'_>)]) -> Result<(), WriteError> {
         let file =
             &OutputFile { path: "x".parse().unwrap(), executable: false, data: "new".into() };
-        let targets = names.iter().map(|&(name, replaces)| Target { dir, name, file, replaces });
-        write_all(&targets.collect::<Vec<_>>())
+        let targets = names.iter().map(|&(name, replaces)| Target {
+            dir,
+            name,
+            file,
+            replaces,
+            moved_from: None,
+        });
+        write_all(&targets.collect::<Vec<_>>()).map(drop)
     }
 
     #[test]
@@ -245,7 +309,11 @@ mod tests {
                 fs::write(&path, before).unwrap();
             }
             let result = write(root.path(), &[("a/b", Nothing), ("z", replaces)]);
-            assert_eq!(matches!(result, Err(WriteError::Changed(_))), is_conflict, "{before:?}");
+            assert_eq!(
+                matches!(result, Err(WriteError::Changed { .. })),
+                is_conflict,
+                "{before:?}"
+            );
             assert_eq!(fs::read_to_string(&path).ok().as_deref(), after);
             assert_eq!(root.path().join("a").exists(), !is_conflict);
         }

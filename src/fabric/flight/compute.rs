@@ -23,6 +23,7 @@
 //! the latest when the flight ends.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::lease::LeaseOutcome;
 use super::{Compute, Run, RunId};
@@ -30,7 +31,7 @@ use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::fabric::{Delivery, Fabric, FlightId, Output, Step};
 use crate::record::{Evaluated, Resolved};
-use crate::request::{Class, Options};
+use crate::request::{Class, Engine, Options};
 
 impl Fabric {
     /// Starts a local evaluation, a *run*. `Resolved` wraps a `request` whose inputs are all known.
@@ -52,6 +53,26 @@ impl Fabric {
         step.out.push(Output::Compute(run_id, flight.question_id, Arc::clone(&request)));
         flight.compute = Compute::Running(Run { id: run_id, request, started_at: step.now });
         self.counters.computed += 1;
+    }
+
+    /// Starts a wasm program again if all its remaining callers allow less CPU time than the one
+    /// that has started it. They would otherwise wait for an endless loop that nobody has allowed.
+    pub(super) fn restart_within_cpu_limit(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
+        let Compute::Running(run) = &flight.compute else { return };
+        let cpu = |it: &Resolved| it.request.options.cpu.unwrap_or(Duration::MAX);
+        if run.request.request.program.engine != Engine::Wasm {
+            return;
+        }
+        let callers = flight.waiters.values().filter(|waiter| waiter.wants_computed());
+        let widest = callers.filter_map(|waiter| waiter.request.as_ref()).max_by_key(|it| cpu(it));
+        let Some(request) = widest.filter(|it| cpu(it) < cpu(&run.request)).cloned() else {
+            return;
+        };
+        step.out.push(Output::CancelCompute(run.id));
+        self.flight_of_run.remove(&run.id);
+        flight.has_cancelled_run = true;
+        self.start_evaluation(step, flight_id, request);
     }
 
     /// Forgets the id of an evaluation that has ended or is cancelled. Returns the flight that the

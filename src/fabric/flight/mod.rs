@@ -362,6 +362,7 @@ impl Fabric {
         {
             self.timers.clear(timer);
         }
+        self.restart_within_cpu_limit(step, flight_id);
         self.advance_flight(step, flight_id);
     }
 

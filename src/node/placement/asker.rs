@@ -266,11 +266,12 @@ impl Node {
         peer: NodeId,
         request: &Request,
     ) -> Result<(Answer, Report), Failed> {
-        let kept = self.keep_output_on(peer, ticket.id);
+        let kept = self.keep_output_on(peer, ticket.id, request);
         let evaluating = self.evaluate_on_peer(opened, peer, request.clone());
         let evaluated = within(request.options.timeout, evaluating).await;
-        let (digest, limits) = evaluated.map_err(|error| (None, error))??;
-        kept.discard();
+        let evaluated = evaluated.map_err(|error| (None, error)).flatten();
+        kept.end(evaluated.as_ref().err().map(|(_, error)| error));
+        let (digest, limits) = evaluated?;
         self.dispatch(|state| state.dispatcher.release(ticket.number));
         // The id is made here, so the peer cannot answer another question.
         let id =

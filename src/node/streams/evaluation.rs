@@ -116,7 +116,7 @@ impl Node {
         let output = live.sink();
         let keeps_output =
             request.program.engine == Engine::Wasm && evaluation.0.running.is_shared();
-        let kept = keeps_output.then(|| self.keep_output_here(Arc::clone(live), id));
+        let kept = keeps_output.then(|| self.keep_output_here(Arc::clone(live), id, &request));
         // No `timeout`: see `Job::time_limit`.
         let job = Job { id, request, code, inputs, timeout: None, cancel, asker, output };
         let done = move |result: Result<Evaluated, EvalError>| {
@@ -126,8 +126,8 @@ impl Node {
             {
                 node.record_timeline(id, running, &evaluated.reply);
             }
-            if let (Ok(_), Some(kept)) = (&result, kept) {
-                kept.discard();
+            if let Some(kept) = kept {
+                kept.end(result.as_ref().err());
             }
             drop(evaluation);
             done(result);

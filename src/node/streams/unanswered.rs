@@ -10,15 +10,21 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
+use crate::error::{EvalError, LimitHit};
 use crate::evaluator::live::Live;
-use crate::id::{ContentId, NodeId};
+use crate::id::{ContentId, Digest, NodeId};
 use crate::node::{Node, spawn};
+use crate::request::Request;
 use crate::stream::protocol::{Caller, Cursor, Op, Outcome};
 
-/// The second name of the output of a request.
-pub(crate) fn unanswered_name(id: ContentId) -> ContentId {
-    // Ids are hashes, so no request has the complement of another's.
-    ContentId::from_bytes(id.as_bytes().map(|byte| !byte))
+/// The second name of the output of a request that has reached this limit. Callers of one request
+/// may have different limits, and so different outputs.
+pub(crate) fn unanswered_name(id: ContentId, limit: &LimitHit) -> ContentId {
+    // Ids are hashes, so no request has most of the complement of another's.
+    let mut name = id.as_bytes().map(|byte| !byte);
+    let of_limit = Digest::of(limit.to_string().as_bytes());
+    name[REQUEST_BYTES..].copy_from_slice(&of_limit.as_bytes()[REQUEST_BYTES..]);
+    ContentId::from_bytes(name)
 }
 
 #[derive(Clone, Default)]
@@ -49,23 +55,52 @@ impl Unanswered {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn latest(&self, name: ContentId) -> Option<Output> {
-        let attempts = Key { name, attempt: 0 }..=Key { name, attempt: u64::MAX };
-        self.table().outputs.range(attempts).next_back().map(|(_, output)| output.clone())
+    /// The longest output of this name, since an equal call may just have begun. A caller that has
+    /// joined a run with another timeout finds none, and gets the request's latest.
+    fn find(&self, name: ContentId) -> Option<Output> {
+        let ending_in = |byte, attempt| {
+            let mut name = *name.as_bytes();
+            name[REQUEST_BYTES..].fill(byte);
+            Key { name: ContentId::from_bytes(name), attempt }
+        };
+        let table = self.table();
+        let of_request = table.outputs.range(ending_in(0, 0)..=ending_in(u8::MAX, u64::MAX));
+        let named = of_request.clone().filter(|(key, _)| key.name == name);
+        let longest = named.max_by_key(|(_, output)| output.bytes_here());
+        let (_, output) = longest.or_else(|| of_request.max_by_key(|(key, _)| key.attempt))?;
+        Some(output.clone())
+    }
+}
+
+impl Output {
+    fn bytes_here(&self) -> u64 {
+        match self {
+            Self::Here(live) => live.change(|spool| spool.stats(Duration::ZERO).bytes),
+            Self::On(_) => 0,
+        }
     }
 }
 
 /// Stands for an attempt. Once it is dropped, the output stays for [`KEEP_TIME`].
 pub(in crate::node) struct KeptOutput {
     outputs: Unanswered,
+    id: ContentId,
     key: Key,
     runtime: Handle,
 }
 
 impl KeptOutput {
-    /// There is an answer, which has the output.
-    pub(in crate::node) fn discard(self) {
-        self.outputs.table().outputs.remove(&self.key);
+    /// Notes how the attempt has ended. Without an error, the answer has the output.
+    pub(in crate::node) fn end(mut self, error: Option<&EvalError>) {
+        let mut table = self.outputs.table();
+        let Some(output) = table.outputs.remove(&self.key) else { return };
+        match error {
+            Some(EvalError::Limit(limit)) => self.key.name = unanswered_name(self.id, limit),
+            // Its callers have left, as they do at their timeouts.
+            Some(EvalError::Cancelled) => {}
+            _ => return,
+        }
+        table.outputs.insert(self.key, output);
     }
 }
 
@@ -73,11 +108,7 @@ impl Drop for KeptOutput {
     fn drop(&mut self) {
         let key = self.key;
         let mut table = self.outputs.table();
-        let bytes = match table.outputs.get(&key) {
-            None => return,
-            Some(Output::On(_)) => 0,
-            Some(Output::Here(live)) => live.change(|spool| spool.stats(Duration::ZERO).bytes),
-        };
+        let Some(bytes) = table.outputs.get(&key).map(Output::bytes_here) else { return };
         table.make_room();
         table.ended.push_back((key, bytes));
         drop(table);
@@ -105,19 +136,37 @@ impl Table {
 
 impl Node {
     /// Peers can read it too, so the evaluation must be one that they may watch.
-    pub(super) fn keep_output_here(&self, live: Arc<Live>, id: ContentId) -> KeptOutput {
-        self.keep_output(Output::Here(live), id)
+    pub(super) fn keep_output_here(
+        &self,
+        live: Arc<Live>,
+        id: ContentId,
+        request: &Request,
+    ) -> KeptOutput {
+        self.keep_output(Output::Here(live), id, request)
     }
 
-    pub(in crate::node) fn keep_output_on(&self, peer: NodeId, id: ContentId) -> KeptOutput {
-        self.keep_output(Output::On(peer), id)
+    pub(in crate::node) fn keep_output_on(
+        &self,
+        peer: NodeId,
+        id: ContentId,
+        request: &Request,
+    ) -> KeptOutput {
+        self.keep_output(Output::On(peer), id, request)
     }
 
-    fn keep_output(&self, output: Output, id: ContentId) -> KeptOutput {
+    fn keep_output(&self, output: Output, id: ContentId, request: &Request) -> KeptOutput {
         let streams = &self.inner.streams;
-        let key = Key { name: unanswered_name(id), attempt: streams.fresh_number() };
+        // A caller notices its timeout by itself, while the program still runs.
+        let ms = request.options.timeout.unwrap_or(Duration::MAX).as_millis();
+        let timeout = LimitHit::Deadline { ms: ms.try_into().unwrap_or(u64::MAX) };
+        let key = Key { name: unanswered_name(id, &timeout), attempt: streams.fresh_number() };
         streams.unanswered.table().outputs.insert(key, output);
-        KeptOutput { outputs: streams.unanswered.clone(), key, runtime: self.inner.runtime.clone() }
+        KeptOutput {
+            outputs: streams.unanswered.clone(),
+            id,
+            key,
+            runtime: self.inner.runtime.clone(),
+        }
     }
 
     /// The next chunks, or [`Outcome::Done`] after the last. `None` if this is no such name.
@@ -127,7 +176,7 @@ impl Node {
         name: ContentId,
         cursor: Cursor,
     ) -> Option<Outcome> {
-        Some(match self.inner.streams.unanswered.latest(name)? {
+        Some(match self.inner.streams.unanswered.find(name)? {
             Output::Here(live) => live.change(|spool| spool.read(&cursor)).unwrap_or(Outcome::Done),
             Output::On(peer) if caller == Caller::Local => {
                 self.call_peer(peer, name, Op::Next(cursor)).await
@@ -137,6 +186,8 @@ impl Node {
     }
 }
 
+/// How much of a name stands for the request. The rest stands for the limit.
+const REQUEST_BYTES: usize = 24;
 /// A caller reads the output as soon as it has its error.
 const KEEP_TIME: Duration = Duration::from_secs(20);
 /// These two bound what is kept besides the output that has ended last.

@@ -1,6 +1,6 @@
 //! Wasm programs, one at a time or over many inputs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::placement::Place;
-use crate::program_inputs::{Complete, FileCache, Inputs, file_name};
+use crate::program_inputs::{Complete, FileCache, Inputs, file_name, inner_name};
 use crate::reply::{Payload, Status};
 use crate::request::mounts::Access;
 use crate::request::{Program, Request, Slot, Source};
@@ -41,6 +41,9 @@ pub(super) struct Asked {
     files: BTreeMap<String, Content>,
     #[serde(default)]
     dirs: BTreeMap<String, PathBuf>,
+    /// What the client finds at its paths, as `DEVICE:INODE`.
+    #[serde(default)]
+    inodes: BTreeMap<PathBuf, String>,
     timeout: Option<f64>,
     cpu: Option<f64>,
     memory: Option<u64>,
@@ -155,6 +158,9 @@ impl Programs {
     }
 
     fn request(&self, asked: Asked) -> Result<Complete, ApiError> {
+        for (path, inode) in &asked.inodes {
+            check_same_file(path, inode)?;
+        }
         let module = match asked.module {
             Data::Text(path) => self.files.read(absolute(Path::new(&path))?)?,
             bytes => bytes.bytes(&self.attachments)?,
@@ -167,8 +173,12 @@ impl Programs {
         request.options.memory = asked.memory;
         request.options.output = asked.output;
         let mut inputs = Inputs::new(request);
+        let mut outer_first = BTreeSet::new();
         for (name, path) in &asked.dirs {
-            inputs.add_directory(name, absolute(path)?, Access::ReadOnly)?;
+            outer_first.insert((inner_name(name)?, absolute(path)?));
+        }
+        for (name, path) in outer_first {
+            inputs.add_directory(&name, path, Access::ReadOnly)?;
         }
         let Complete { request, warnings } = self.read(inputs)?;
         let input = Input { args: asked.args, stdin: asked.stdin, files: asked.files };
@@ -255,6 +265,25 @@ impl Programs {
 
 fn warning_events(warnings: &[String]) -> Vec<Bytes> {
     warnings.iter().map(|it| http::event("warning", &json!({ "message": it }))).collect()
+}
+
+/// A client in a container, or with a private `/tmp`, means another file than the node would read.
+fn check_same_file(path: &Path, inode: &str) -> Result<(), ApiError> {
+    #[cfg(unix)]
+    if let Ok(found) = path.metadata() {
+        use std::os::unix::fs::MetadataExt;
+
+        if format!("{}:{}", found.dev(), found.ino()) != inode {
+            return Err(ApiError::Invalid(format!(
+                "{} was replaced just now, or the node sees another file system than the client; \
+                 try again, or give the content instead of the path",
+                path.display()
+            )));
+        }
+    }
+    #[cfg(not(unix))]
+    let _ = (path, inode);
+    Ok(())
 }
 
 /// The node's working directory is not the client's.

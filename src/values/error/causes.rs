@@ -3,7 +3,7 @@
 //! The released protocols carry a peer's error as its message, and [`EvalError`] has no variant for
 //! a lost peer. This is the only place that reads such messages.
 
-use super::{EvalError, LimitHit};
+use super::{EvalError, LimitHit, Refusal};
 
 /// The message for a peer that was lost while it had a request.
 pub(crate) const PEER_SILENT: &str = "the other node does not respond";
@@ -16,6 +16,11 @@ impl EvalError {
         let mut limits = bound_in(message).into_iter().flat_map(LimitHit::all).map(Self::Limit);
         let limit = limits.find(|limit| limit.to_string() == message);
         limit.unwrap_or_else(|| Self::Failed(message.replace(char::is_control, " ")))
+    }
+
+    /// Whether a node has refused a program because it is too old for it.
+    pub(super) fn is_of_older_node(&self) -> bool {
+        matches!(self, Self::Refused(Refusal::Malformed(why) | Refusal::Shader(why)) | Self::Failed(why) if why.contains("it needs ABI "))
     }
 
     /// The only node that may have a request is not there.
@@ -32,6 +37,7 @@ impl EvalError {
             Self::Closed => "lost",
             Self::Failed(why) if why == PEER_SILENT || why.ends_with(PEER_ABSENT) => "lost",
             Self::Request(_) | Self::Refused(_) => "refused",
+            Self::Failed(why) if why.starts_with("program refused: ") => "refused",
             _ => "other",
         }
     }

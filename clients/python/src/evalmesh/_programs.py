@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import math
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
@@ -69,7 +70,7 @@ def run(
     while it is written.
     """
     request = _request(module, args, env, files, dirs)
-    request |= _given(entry=entry, timeout=timeout, cpu=cpu, memory=memory, output=output, on=on)
+    request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
     return finish(_run(request | {"stdin": _data(stdin)}, check, on_output, blocking=True))
 
 
@@ -92,7 +93,7 @@ async def arun(
 ) -> Output:
     """As `run`, for asyncio. Cancelling it stops the program, unless others wait for it."""
     request = _request(module, args, env, files, dirs)
-    request |= _given(entry=entry, timeout=timeout, cpu=cpu, memory=memory, output=output, on=on)
+    request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
     return await _run(request | {"stdin": _data(stdin)}, check, on_output, blocking=False)
 
 
@@ -118,9 +119,9 @@ def map(
     options are those of `run`.
     """
     request = _request(module, args, env, files, dirs)
-    request |= _given(entry=entry, timeout=timeout, cpu=cpu, memory=memory, output=output, on=on)
+    request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
     request["inputs"] = [_input(it) for it in inputs]
-    with contextlib.closing(finish(start("/v1/map", request, blocking=True))) as response:
+    with contextlib.closing(finish(_start("/v1/map", request, blocking=True))) as response:
         while result := finish(_next_result(response, check)):
             yield result
 
@@ -143,9 +144,9 @@ async def amap(
 ) -> AsyncIterator[Output | Error]:
     """As `map`, for asyncio."""
     request = _request(module, args, env, files, dirs)
-    request |= _given(entry=entry, timeout=timeout, cpu=cpu, memory=memory, output=output, on=on)
+    request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
     request["inputs"] = [_input(it) for it in inputs]
-    with contextlib.closing(await start("/v1/map", request, blocking=False)) as response:
+    with contextlib.closing(await _start("/v1/map", request, blocking=False)) as response:
         while result := await _next_result(response, check):
             yield result
 
@@ -156,6 +157,23 @@ async def start(path: str, request: dict[str, Any], blocking: bool) -> Connectio
         return await _node.post(path, request, blocking)
     except Unavailable as error:
         raise NodeLost(str(error)) from error
+
+
+async def _start(route: str, request: dict[str, Any], blocking: bool) -> Connection:
+    """As `start`. The node checks that it sees the same files at the request's paths."""
+    paths = list(request.get("dirs", {}).values())
+    for given in (request, *request.get("inputs", ())):
+        paths += [it["path"] for it in given.get("files", {}).values() if isinstance(it, dict)]
+    return await start(route, request | _given(inodes=_inodes(paths) or None), blocking)
+
+
+def _inodes(paths: list[str]) -> dict[str, str]:
+    inodes = dict.fromkeys(paths, "none")
+    for path in inodes:
+        with contextlib.suppress(OSError):
+            found = os.stat(path)
+            inodes[path] = f"{found.st_dev}:{found.st_ino}"
+    return inodes
 
 
 async def next_event(response: Connection) -> tuple[str, Any]:
@@ -178,15 +196,15 @@ async def _run(
     request: dict[str, Any], check: bool, on_output: OnOutput | None, blocking: bool
 ) -> Output:
     seen = {"stdout": bytearray(), "stderr": bytearray()}
-    with contextlib.closing(await start("/v1/programs", request, blocking)) as response:
+    with contextlib.closing(await _start("/v1/programs", request, blocking)) as response:
         name = ""
         while name != "end":
             try:
                 name, data = await next_event(response)
             except ProgramError as error:
                 # A node that is lost cannot say what the program had written.
-                error.stdout = max(error.stdout, bytes(seen["stdout"]), key=len)
-                error.stderr = max(error.stderr, bytes(seen["stderr"]), key=len)
+                if not (error.stdout or error.stderr):
+                    error.stdout, error.stderr = bytes(seen["stdout"]), bytes(seen["stderr"])
                 raise
             if name == "restart" and on_output:
                 raise Error("the output so far is void, because its producer has failed")
@@ -242,6 +260,16 @@ def _request(
         files=_by_name("files", files, _content),
         dirs=_by_name("dirs", dirs, _absolute),
     )
+
+
+def _limits(
+    timeout: float | None, cpu: float | None, memory: int | None, output: int | None
+) -> dict[str, Any]:
+    limits = _given(timeout=timeout, cpu=cpu, memory=memory, output=output)
+    for name, value in limits.items():
+        if not isinstance(value, int | float) or not 0 <= value < math.inf:
+            raise Error(f"`{name}` must be a finite number from 0 on, not {value!r}", "invalid")
+    return limits | {name: int(limits[name]) for name in ("memory", "output") if name in limits}
 
 
 def _input(it: Input) -> dict[str, Any]:

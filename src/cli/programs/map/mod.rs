@@ -264,12 +264,14 @@ fn print(args: &MapArgs, input: &str, job: Result<Job, Failure>) -> Result<bool,
         line["input"] = input.into();
         return print_if_open(format!("{line}\n").as_bytes());
     }
-    let mut is_read = true;
-    if let Ok(job) = job {
-        is_read = print_if_open(&job.stdout)?;
-        // There is nowhere to report a failure to write to stderr.
-        let _ = io::stderr().write_all(&job.stderr);
-    }
+    let (stdout, stderr): (&[u8], &[u8]) = match &job {
+        Ok(job) => (&job.stdout, &job.stderr),
+        // Half an output would pass for a whole one among the others.
+        Err(failure) => (&[], failure.output.as_ref().map_or(&[], |output| &output.stderr)),
+    };
+    let is_read = print_if_open(stdout)?;
+    // There is nowhere to report a failure to write to stderr.
+    let _ = io::stderr().write_all(stderr);
     if let Some(failure) = &failure {
         note!("evalmesh: {input:?} failed: {}", printable(failure));
     }

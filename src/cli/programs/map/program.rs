@@ -15,7 +15,7 @@ use super::{Job, MapArgs, Runner};
 use crate::cli::Failure;
 use crate::cli::programs::answer::{answer_json, data};
 use crate::cli::programs::files;
-use crate::cli::programs::files::Mounts;
+use crate::cli::programs::files::{Mounts, NamedFile};
 use crate::cli::programs::{live, run};
 use crate::client::Host;
 use crate::error::EvalError;
@@ -95,10 +95,8 @@ impl<'a> Programs<'a> {
     fn request(&self, input: &str) -> Result<Request, Failure> {
         let mut request = self.request.clone();
         request.args = self.arguments.iter().map(|argument| fill(argument, input)).collect();
-        for file in &self.files {
-            // Split first, since the input may contain `=`.
-            let (name, path) = file.split_once('=').unwrap_or((file, file));
-            request = files::add_file(request, &fill(name, input), &fill(path, input))?;
+        for (name, path) in self.files_of(input) {
+            request = files::add_file(request, &name, &path)?;
         }
         Ok(match &self.args.stdin {
             Some(path) => request.stdin(files::read(Path::new(&fill(path, input)))?),
@@ -106,10 +104,21 @@ impl<'a> Programs<'a> {
         })
     }
 
+    /// The names and paths of the files that only the job of this input gets.
+    fn files_of(&self, input: &str) -> impl Iterator<Item = (String, String)> {
+        self.files.iter().map(move |file| {
+            // Split first, since the input may contain `=`.
+            let (name, path) = file.split_once('=').unwrap_or((file, file));
+            (fill(name, input), fill(path, input))
+        })
+    }
+
     /// Writes the files of a job. Returns how many have no place.
     fn write_files(&self, input: &str, answer: &Answer) -> Result<usize, Failure> {
+        let named = |(name, path): (String, String)| NamedFile::new(&name, Path::new(&path));
+        let own_files = self.files_of(input).map(named).collect::<Result<Vec<_>, _>>()?;
         let Some(template) = self.args.run.printing.output_dir() else {
-            return self.mounts.write(answer, None);
+            return self.mounts.write_job(answer, None, &own_files);
         };
         let directory = match template.to_str() {
             Some(text) => fill(text, input).into(),
@@ -117,7 +126,7 @@ impl<'a> Programs<'a> {
         };
         let files = self.mounts.outside(answer);
         self.outputs.borrow().check(&directory, &files)?;
-        let unwritten = self.mounts.write(answer, Some(&directory))?;
+        let unwritten = self.mounts.write_job(answer, Some(&directory), &own_files)?;
         self.outputs.borrow_mut().add(input, &directory, &files);
         Ok(unwritten)
     }
@@ -152,10 +161,7 @@ impl Runner for Programs<'_> {
         };
         match placed {
             Ok((answer, report)) => Ok(Some((answer, report, started.elapsed()))),
-            Err(error) if self.args.run.printing.is_json() => {
-                Err(live::with_output(&self.node, request, error.into()).await)
-            }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(live::with_output(&self.node, request, error.into()).await),
         }
     }
 
@@ -165,7 +171,7 @@ impl Runner for Programs<'_> {
 
     fn finish(&self, input: &str, done: Self::Done) -> Result<Job, Failure> {
         let ((is_ok, is_cached), (answer, report, took)) = (Self::judge(&done), done);
-        let unwritten = self.write_files(input, &answer)?;
+        let unwritten = self.write_files(input, &answer).map_err(|it| it.after(&answer.reply))?;
         let reply = &answer.reply;
         let mut stderr =
             reply.stderr.as_ref().and_then(Payload::bytes).cloned().unwrap_or_default();
