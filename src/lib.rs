@@ -137,6 +137,8 @@ pub mod thread_pool;
 #[cfg(feature = "node")]
 pub mod tools;
 mod values;
+#[cfg(feature = "cli")]
+mod windows_text;
 #[cfg_attr(doc, doc(hidden))]
 pub mod wire;
 

@@ -39,8 +39,10 @@ const WITH_UNSAFE: &[&str] = &[
     "src/sys.rs",
 ];
 
-/// What every layer may use besides: certificates, private files, system calls, and help for tests.
-const SHARED: &[&str] = &["certificates", "private_files", "simulated", "sys", "interleavings"];
+/// What every layer may use besides: certificates, private files, system calls, help for tests, and
+/// the decoding of text.
+const SHARED: &[&str] =
+    &["certificates", "private_files", "simulated", "sys", "interleavings", "windows_text"];
 
 /// A layer and the crate modules that it may name besides the values and itself.
 const MAY_USE: &[(&str, &[&str])] = &[
@@ -64,7 +66,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("observe", &[]),
     ("commands", &["node", "observe", "client", "memo"]),
     ("program_inputs", &["memo", "observe"]),
-    ("serve", &["node", "client", "memo", "live", "tools", "program_inputs"]),
+    ("serve", &["evaluator", "node", "client", "memo", "live", "tools", "program_inputs"]),
     ("build_cache", &["node", "client", "memo", "tools", "serve"]),
     (
         "cli",

@@ -17,6 +17,7 @@ use super::programs::files::Mounts;
 #[cfg(feature = "gpu")]
 use super::programs::gpu;
 use super::programs::limits::{Limits, warn_of_fuel};
+use super::programs::shader::Shader;
 use super::{DataDir, Failure, exit, runtime};
 use crate::client::Host;
 use crate::eval::{Answer, Eval};
@@ -25,6 +26,7 @@ use crate::net::PeerAddr;
 use crate::node::config::Config;
 use crate::node::control::ClientError;
 use crate::node::{Network, Node, NodeBuilder};
+use crate::placement::Place;
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{AnswerFrom, Name, Program, Request};
 
@@ -110,15 +112,11 @@ pub(super) struct EvalArgs {
 /// `evalmesh eval`.
 #[expect(clippy::disallowed_methods, reason = "prints how long it took")]
 pub(super) fn eval(args: &EvalArgs) -> Result<u8, Failure> {
-    let (request, on_best_device) = program_request(args)?;
-    let request = apply_args(request, args)?;
+    let (request, shader) = program_request(args)?;
+    let (request, conversion) = shader.bind(apply_args(request, args)?)?;
     let start = Instant::now();
     let answer = with_node(&args.data, &args.peers, &request.capabilities, async |node| {
-        let request = match on_best_device {
-            #[cfg(feature = "gpu")]
-            true => gpu::with_best_device_class(request.clone(), &node.devices().await?)?,
-            _ => request.clone(),
-        };
+        let request = shader.with_class(request.clone(), node, Place::Here).await?;
         let answer = node.eval(request.clone()).await?;
         if answer.reply.status != Status::Trap(TrapCode::NoInput) {
             return Ok(answer);
@@ -126,6 +124,7 @@ pub(super) fn eval(args: &EvalArgs) -> Result<u8, Failure> {
         // Without `--input`, a program reads an empty input.
         Ok(node.eval(request.stdin(Vec::new())).await?)
     })?;
+    let answer = conversion.apply(answer, args.output_dir.is_some())?;
     if let Some(log) = answer.reply.stderr.as_ref().and_then(Payload::bytes).filter(|_| args.log) {
         // There is nowhere to report a failure to write to stderr.
         let _ = std::io::Write::write_all(&mut std::io::stderr(), log);
@@ -134,16 +133,19 @@ pub(super) fn eval(args: &EvalArgs) -> Result<u8, Failure> {
     show(&answer, start.elapsed())
 }
 
-/// The request without its inputs, and whether it is for the class of the node's best GPU.
-fn program_request(args: &EvalArgs) -> Result<(Request, bool), Failure> {
+/// The request without its inputs.
+fn program_request(args: &EvalArgs) -> Result<(Request, Shader), Failure> {
     #[cfg(feature = "gpu")]
     if gpu::is_gpu(&args.program) {
-        let (mut request, class) = gpu::build_request(&args.program, &args.entry, &args.gpu)?;
+        let (mut request, run) = gpu::build_request(&args.program, &args.entry, &args.gpu)?;
         request.options.steps = request.options.steps.or(args.fuel);
-        return Ok((request, class == gpu::ClassArg::BestDevice));
+        return Ok((request, Shader { run: Some(run) }));
     }
     warn_of_fuel(args.fuel);
-    Ok((Request::new(Program::wasm(read(&args.program)?).entry(args.entry.as_str())), false))
+    Ok((
+        Request::new(Program::wasm(read(&args.program)?).entry(args.entry.as_str())),
+        Shader::default(),
+    ))
 }
 
 fn apply_args(mut request: Request, args: &EvalArgs) -> Result<Request, Failure> {

@@ -12,6 +12,7 @@ pub(super) mod map;
 #[cfg(feature = "wasm")]
 pub(super) mod publish;
 pub(super) mod run;
+pub(crate) mod shader;
 #[cfg(feature = "wasm")]
 pub(super) mod slots;
 pub(super) mod spinner;

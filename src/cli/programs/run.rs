@@ -19,6 +19,7 @@ use super::files::{self, Mounts, read_stdin};
 use super::gpu;
 use super::limits::{LIMITS, Limits};
 use super::live;
+use super::shader::Shader;
 use super::spinner::Spinner;
 #[cfg(unix)]
 use crate::cli::command::{self, Verbosity};
@@ -26,7 +27,6 @@ use crate::cli::map_job::JobArgs;
 use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, logging, print_bytes, runtime};
-use crate::client::Host;
 use crate::eval::Answer;
 use crate::placement::Place;
 use crate::reply::{Payload, Status, TrapCode};
@@ -177,8 +177,8 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
 fn run_program(args: &Args) -> Result<u8, Failure> {
     args.refuse_command_options()?;
     let mut mounts = files::parse_mounts(&args.dirs, &args.read_only_dirs)?;
-    let (mut request, on_best_device) =
-        build_request(args, &args.command[1..], &args.files, &mut mounts)?;
+    let (request, shader) = build_request(args, &args.command[1..], &args.files, &mut mounts)?;
+    let (mut request, conversion) = shader.bind(request)?;
     // Components of our world do not trap with `NoInput`, so their stdin is read up front.
     #[cfg(feature = "wasm")]
     let is_component = |code: &Bytes| crate::evaluator::wasm::exports_evaluate(code);
@@ -191,11 +191,11 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
     let is_wasm = request.program.engine == Engine::Wasm;
     let (answer, took) = runtime()?.block_on(async {
         let node = args.node.open(&request.capabilities).await?;
-        let request = on_device(request, on_best_device, &node).await?;
         let place = match &args.on {
             Some(name) => node.place_named(name).await?,
             None => Place::Here,
         };
+        let request = shader.with_class(request, &node, place).await?;
         let result = if is_wasm {
             live::run(&node, request, place, !args.printing.is_json()).await
         } else {
@@ -207,22 +207,9 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
         let result = result.map_err(|failure| gpu::locate(Path::new(&args.command[0]), failure));
         result
     })?;
+    let answer = conversion.apply(answer, args.printing.output_dir().is_some())?;
     args.printing.show(&answer, took, &mounts, !is_wasm, &args.node.data)?;
     Ok(exit::of_program(answer.reply.status))
-}
-
-/// Applies `--class device`; see [`build_request`].
-#[cfg_attr(not(feature = "gpu"), expect(unused_variables, clippy::unused_async, reason = "no GPU"))]
-pub(crate) async fn on_device(
-    request: Request,
-    on_best_device: bool,
-    node: &Host,
-) -> Result<Request, Failure> {
-    #[cfg(feature = "gpu")]
-    if on_best_device {
-        return gpu::with_best_device_class(request, &node.devices().await?);
-    }
-    Ok(request)
 }
 
 /// Whether this is a native command, and not a wasm or GPU program.
@@ -301,27 +288,25 @@ pub(crate) async fn eval_with_lazy_stdin(
     Ok((spinner.during(evaluate(Some(input.into()))).await?, start.elapsed()))
 }
 
-/// Builds the request. The flag is `true` for `--class device`: the caller must then restrict the
-/// request to the class of the node's best GPU, that is, to devices that give the same results as
-/// that one. `mounts` are the directories given with `--dir`.
+/// Builds the request. `mounts` are the directories given with `--dir`.
 pub(crate) fn build_request(
     args: &Args,
     program_args: &[OsString],
     files: &[String],
     mounts: &mut Mounts,
-) -> Result<(Request, bool), Failure> {
+) -> Result<(Request, Shader), Failure> {
     let program = Path::new(&args.command[0]);
     #[cfg(feature = "gpu")]
     if gpu::is_gpu(program) {
-        let (request, class) = gpu::build_request(program, &args.entry, &args.gpu)?;
-        let on_best_device = class == gpu::ClassArg::BestDevice;
-        return Ok((apply_args(request, args, program_args, files, mounts)?, on_best_device));
+        let (request, run) = gpu::build_request(program, &args.entry, &args.gpu)?;
+        let shader = Shader { run: Some(run) };
+        return Ok((apply_args(request, args, program_args, files, mounts)?, shader));
     }
     program.metadata().map_err(|error| Failure::no_program(program, &error))?;
     let module = files::read(program)?;
     let request = Request::new(Program::wasm(module).entry(args.entry.as_str()))
         .timeout(DEFAULT_WASM_TIMEOUT);
-    Ok((apply_args(request, args, program_args, files, mounts)?, false))
+    Ok((apply_args(request, args, program_args, files, mounts)?, Shader::default()))
 }
 
 /// Adds the inputs and options of the command line to a request.

@@ -165,6 +165,23 @@ impl Host {
     pub async fn devices(&self) -> Result<Devices, EvalError> {
         Ok(self.call(calls::devices()).await?)
     }
+
+    /// The class of the best GPU at a place. A node without one takes that of a peer.
+    #[cfg(all(feature = "cli", feature = "gpu"))]
+    pub(crate) async fn device_class(
+        &self,
+        place: crate::placement::Place,
+        accept: Option<Accept>,
+    ) -> Result<Name, EvalError> {
+        if let Some(class) = self.call_if_known(calls::device_class(place, accept)).await? {
+            return Ok(class);
+        }
+        // An older node tells only of its own devices.
+        let devices = self.devices().await?;
+        let wanted = "any device".to_owned();
+        let refusal = crate::error::Refusal::NoDevice { wanted, why: devices.summary() };
+        Ok(devices.best_class().cloned().ok_or(refusal)?)
+    }
 }
 
 /// Slots: wasm programs under a name. The node's process needs the feature `wasm`.

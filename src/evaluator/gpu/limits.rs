@@ -29,7 +29,7 @@ pub(super) const MAX_INVOCATIONS: u64 = 1 << 36;
 /// Workgroups of one dispatch with race detection. The detector identifies an invocation in 30
 /// bits, of which 8 are for its index in the workgroup.
 pub(super) const MAX_RACE_CHECKED_WORKGROUPS: u64 = (1 << 22) - 1;
-/// Workgroups of one dispatch in one dimension, as WebGPU guarantees.
+/// Workgroups of one dispatch in one dimension, as WebGPU guarantees. A larger one is split.
 pub(super) const MAX_WORKGROUPS_PER_DIMENSION: u32 = 65_535;
 /// Invocations of one workgroup, as WebGPU guarantees.
 pub(super) const MAX_WORKGROUP_INVOCATIONS: u32 = 256;
@@ -52,6 +52,8 @@ pub(super) const MAX_ELSE_IFS: usize = 64;
 pub(super) const MAX_STEPS: u32 = 1 << 28;
 /// Bytes of one uniform buffer, as WebGPU guarantees.
 pub(super) const MAX_UNIFORM_BYTES: u64 = 64 * 1024;
+/// Members of one variable that takes arrays. Nested structures can have exponentially many.
+pub(super) const MAX_FIELDS: usize = 1024;
 
 /// Evaluations that may wait for one device, or for devices to be found.
 pub(super) const MAX_QUEUED_EVALUATIONS: usize = 1024;

@@ -14,12 +14,16 @@
 //! 2. A request for a device class runs only on a device of that class.
 //! 3. Exceeding a limit gives an error, never a result that could be cached.
 
+#[cfg(all(feature = "cli", feature = "gpu"))]
+pub(crate) mod arrays;
 #[cfg(feature = "gpu")]
 mod device;
 #[cfg(feature = "gpu")]
 mod drivers;
 #[cfg(feature = "gpu")]
 mod evaluation;
+#[cfg(feature = "gpu")]
+mod interface;
 #[cfg_attr(
     not(feature = "gpu"),
     expect(dead_code, reason = "without the feature, only the limits of `program` are used")

@@ -309,15 +309,8 @@ impl GpuProgram {
             Err(Refusal::Entry { entry: dispatch.entry.clone(), why: why.to_owned() }.into())
         };
         match dispatch.groups {
-            Groups::Fixed(groups)
-                if groups
-                    .iter()
-                    .any(|count| *count == 0 || *count > limits::MAX_WORKGROUPS_PER_DIMENSION) =>
-            {
-                refuse(&format!(
-                    "workgroups go from 1 to {} in each direction",
-                    limits::MAX_WORKGROUPS_PER_DIMENSION
-                ))
+            Groups::Fixed(groups) if groups.contains(&0) => {
+                refuse("workgroups go from 1 upwards in each direction")
             }
             Groups::Cover { stride: 0, .. } => refuse("its `stride` is zero"),
             Groups::Cover { binding, .. } if binding as usize >= self.bindings.len() => {
@@ -351,7 +344,7 @@ impl Binding {
 }
 
 /// Fails if `found` exceeds `bound`. `rule` names the quantity in the error message.
-fn check_limit(
+pub(super) fn check_limit(
     rule: &str,
     found: impl TryInto<u64>,
     bound: impl TryInto<u64>,

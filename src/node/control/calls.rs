@@ -92,6 +92,11 @@ pub(crate) fn devices() -> Typed<Devices> {
     typed!(Call::Devices, Response::Devices(devices) => *devices)
 }
 
+#[cfg(all(feature = "cli", feature = "gpu"))]
+pub(crate) fn device_class(place: Place, accept: Option<Accept>) -> Typed<Name> {
+    typed!(Call::DeviceClass(place, accept), Response::DeviceClass(class) => class)
+}
+
 pub(crate) fn commit() -> Typed<Option<String>> {
     typed!(Call::Commit, Response::Commit(commit) => commit)
 }

@@ -107,8 +107,14 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::Holders(id) => Response::Holders(node.holders(id).await?),
         #[cfg(feature = "gpu")]
         Call::Devices => Response::Devices(Box::new(node.devices().await?)),
+        #[cfg(feature = "gpu")]
+        Call::DeviceClass(place, accept) => {
+            Response::DeviceClass(node.device_class(place, accept).await?)
+        }
         #[cfg(not(feature = "gpu"))]
-        Call::Devices => return Err(CallError::NotInThisBuild("gpu".to_owned())),
+        Call::Devices | Call::DeviceClass(..) => {
+            return Err(CallError::NotInThisBuild("gpu".to_owned()));
+        }
         #[cfg(feature = "wasm")]
         Call::SetSlot(registration) => {
             let this = node.clone();

@@ -42,6 +42,7 @@ use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{StreamCall, StreamResponse};
 use crate::node::trust::{TrustCall, TrustResponse};
 use crate::node::{Copies, FleetError, Forget};
+use crate::placement::Place;
 use crate::record::{Evaluated, Record};
 use crate::reply::BlobRef;
 use crate::request::{Accept, Name, Request, Terms};
@@ -133,6 +134,8 @@ pub(crate) enum Call {
     Trust(TrustCall),
     /// What the callers of a question wait for. Without an `Accept`, the node's own holds.
     Delay(ContentId, Option<Accept>),
+    /// The class of the best GPU at a place. Without an `Accept`, the node's own holds.
+    DeviceClass(Place, Option<Accept>),
 }
 
 impl Call {
@@ -151,7 +154,8 @@ impl Call {
             | Self::GetOnTerms(..)
             | Self::WithdrawReplaced(_)
             | Self::Trust(_)
-            | Self::Delay(..) => 14,
+            | Self::Delay(..)
+            | Self::DeviceClass(..) => 14,
             _ => OLDEST_VERSION,
         }
     }
@@ -200,6 +204,7 @@ pub(crate) enum Response {
     Clients(Vec<Option<u32>>),
     Trust(TrustResponse),
     Delay(Option<Delay>),
+    DeviceClass(Name),
 }
 
 /// Why a node did not do what a client asked.

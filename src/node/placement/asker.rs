@@ -114,7 +114,7 @@ impl Node {
         self.cassette().sources(request.options.accept.as_ref().unwrap_or(&Accept::Members))
     }
 
-    async fn home(&self) -> Result<NodeId, EvalError> {
+    pub(super) async fn home(&self) -> Result<NodeId, EvalError> {
         let Some(home) = self.inner.placement.home.clone() else {
             return Err(
                 Refusal::WorkerUnavailable("the setting `home` names no node".to_owned()).into()
@@ -346,7 +346,7 @@ async fn within<T>(limit: Option<Duration>, work: impl Future<Output = T>) -> Re
 }
 
 /// While tasks wait, offers are renewed this often. An idle fleet exchanges none.
-const OFFER_LIFETIME: Duration = Duration::from_secs(2);
+pub(super) const OFFER_LIFETIME: Duration = Duration::from_secs(2);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// In one report.
 const MAX_REFUSALS: usize = 16;

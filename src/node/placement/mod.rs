@@ -8,6 +8,8 @@
 //! tool.
 
 mod asker;
+#[cfg(feature = "gpu")]
+mod device_class;
 mod payloads;
 mod tools;
 mod worker;
@@ -51,6 +53,9 @@ struct State {
     here: BTreeMap<(ContentId, u64), bool>,
     /// By the random name of each offer.
     tools: BTreeMap<ContentId, Arc<OfferedTool>>,
+    /// Without a data directory: the device class that was last taken from one peer, or from any.
+    #[cfg(feature = "gpu")]
+    peer_classes: BTreeMap<Option<NodeId>, Name>,
     next_number: u64,
     /// When jobs were last handed out.
     assigned_at: Duration,
@@ -79,6 +84,8 @@ impl Placement {
             waiting,
             here,
             tools,
+            #[cfg(feature = "gpu")]
+            peer_classes: BTreeMap::new(),
             next_number: 0,
             assigned_at: Duration::ZERO,
         };

@@ -10,6 +10,8 @@ mod calls;
 mod claims;
 mod data;
 mod error;
+#[cfg(feature = "gpu")]
+mod gpu;
 mod programs;
 mod secrets;
 
@@ -34,6 +36,9 @@ use crate::serve::tally::Tally;
 pub(crate) const PREFIX: &str = "/v1/";
 /// The longest body of a request.
 const MAX_BODY_BYTES: usize = 96 * 1024 * 1024;
+/// The same for a shader with its arrays, of which every device takes several of 128 MiB.
+#[cfg(feature = "gpu")]
+const MAX_ARRAY_BYTES: usize = 1024 * 1024 * 1024;
 /// The header with the lengths of the attachments that follow the JSON of a request. It also says
 /// that the client takes attachments.
 const ATTACHMENTS: &str = "evalmesh-attachments";
@@ -61,6 +66,15 @@ impl Api {
     /// Answers a request whose path begins with [`PREFIX`].
     pub(crate) async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
         self.route(request).await.unwrap_or_else(|error| error.response())
+    }
+
+    fn programs(&self, headers: &HeaderMap, attachments: Vec<Bytes>) -> Arc<Programs> {
+        Arc::new(Programs {
+            host: self.host.clone(),
+            files: Arc::clone(&self.files),
+            attachments,
+            takes_attachments: headers.contains_key(ATTACHMENTS),
+        })
     }
 
     async fn route(&self, request: Request<Incoming>) -> Responded {
@@ -92,13 +106,14 @@ impl Api {
             }
             (&Method::POST, [route @ ("programs" | "map")]) => {
                 let (asked, attachments) = parse_attached(&head.headers, body).await?;
-                let programs = Arc::new(Programs {
-                    host: self.host.clone(),
-                    files: Arc::clone(&self.files),
-                    attachments,
-                    takes_attachments: head.headers.contains_key(ATTACHMENTS),
-                });
+                let programs = self.programs(&head.headers, attachments);
                 if *route == "map" { programs.map(asked).await } else { programs.run(asked).await }
+            }
+            #[cfg(feature = "gpu")]
+            (&Method::POST, ["gpu"]) => {
+                let body = http::read_body(body, MAX_ARRAY_BYTES).await?;
+                let (asked, attachments) = split_attached(&head.headers, body)?;
+                Ok(self.programs(&head.headers, attachments).run_shader(asked))
             }
             (&Method::GET, ["status"]) => {
                 let node = self.host.status().await?.node.to_string();
@@ -129,7 +144,13 @@ async fn parse_attached<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Incoming,
 ) -> Result<(T, Vec<Bytes>), ApiError> {
-    let mut bytes = http::read_body(body, MAX_BODY_BYTES).await?;
+    split_attached(headers, http::read_body(body, MAX_BODY_BYTES).await?)
+}
+
+fn split_attached<T: DeserializeOwned>(
+    headers: &HeaderMap,
+    mut bytes: Bytes,
+) -> Result<(T, Vec<Bytes>), ApiError> {
     let wrong = || ApiError::Invalid(format!("{ATTACHMENTS} must list lengths that the body has"));
     let lengths = headers.get(ATTACHMENTS).map_or(Ok(""), |it| it.to_str()).map_err(|_| wrong())?;
     let mut attachments = Vec::new();

@@ -149,7 +149,7 @@ impl Programs {
         Ok((writer, outcome.unwrap_or_else(|error| json!({ "error": error }))))
     }
 
-    async fn blocking<T: Send + 'static>(
+    pub(super) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
@@ -250,7 +250,7 @@ impl Programs {
         }))
     }
 
-    async fn output(&self, payload: Option<&Payload>) -> Result<Bytes, EvalError> {
+    pub(super) async fn output(&self, payload: Option<&Payload>) -> Result<Bytes, EvalError> {
         Ok(match payload {
             None => Bytes::new(),
             Some(Payload::Inline(bytes)) => bytes.clone(),

@@ -1,4 +1,4 @@
-"""Caches the results of functions in an evalmesh node, and runs wasm programs on it.
+"""Caches the results of functions in an evalmesh node, and runs wasm and GPU programs on it.
 
     @evalmesh.tool(observed=True)
     def summary(call: evalmesh.Call, path: str) -> str:
@@ -20,14 +20,17 @@ from ._errors import (
     Trap,
     Unavailable,
 )
+from ._gpu import Arrays, GpuOptions, agpu, agpu_map, gpu, gpu_map
 from ._programs import Input, Output, amap, arun, map, run
 from ._tool import Tool, tool
 
 __all__ = [
     "Answer",
+    "Arrays",
     "CacheWarning",
     "Call",
     "Error",
+    "GpuOptions",
     "Input",
     "LimitExceeded",
     "Missing",
@@ -39,8 +42,12 @@ __all__ = [
     "Tool",
     "Trap",
     "Unavailable",
+    "agpu",
+    "agpu_map",
     "amap",
     "arun",
+    "gpu",
+    "gpu_map",
     "map",
     "register_type",
     "run",

@@ -1,9 +1,9 @@
-//! Parses two options of `evalmesh gpu`: `--bind`, which describes one buffer of a compute shader,
+//! Parses two options of `evalmesh run`: `--bind`, which describes one buffer of a compute shader,
 //! and `--groups`, the number of workgroups to dispatch.
 
 use std::path::Path;
 
-use super::{BufferSpec, usage_error};
+use super::{BufferSpec, Scalar, usage_error};
 use crate::cli::programs::files;
 use crate::cli::{Failure, parse_size};
 use crate::evaluator::gpu::{Binding, Kind, Size};
@@ -13,12 +13,20 @@ use crate::evaluator::gpu::{Binding, Kind, Size};
 ///
 /// `GROUP` and `BINDING` are the shader's `@group` and `@binding`. A `scratch` buffer starts zeroed
 /// like an `out` buffer, but is not returned.
+///
+/// The name of a variable may stand before the `=` instead. The caller then fills in the numbers.
 pub(super) fn parse(text: &str) -> Result<BufferSpec, Failure> {
-    let malformed = || usage_error(&format!("`{text}` is not [GROUP.]BINDING[:NAME]=KIND:VALUE"));
+    let malformed = || {
+        usage_error(&format!("`{text}` is not VARIABLE=KIND:VALUE or [GROUP.]BINDING[:NAME]=.."))
+    };
     let (target, rest) = text.split_once('=').ok_or_else(malformed)?;
     let (kind, value) = rest.split_once(':').ok_or_else(malformed)?;
-    let (numbers, name) =
-        target.split_once(':').map_or((target, None), |(numbers, name)| (numbers, Some(name)));
+    let is_by_name = target.starts_with(|first: char| first.is_alphabetic() || first == '_');
+    let (numbers, name) = match target.split_once(':') {
+        _ if is_by_name => ("0", Some(target)),
+        Some((numbers, name)) => (numbers, Some(name)),
+        None => (target, None),
+    };
     let (group, binding) = numbers.split_once('.').unwrap_or(("0", numbers));
     let (group, binding) =
         (group.parse().map_err(|_| malformed())?, binding.parse().map_err(|_| malformed())?);
@@ -36,7 +44,17 @@ pub(super) fn parse(text: &str) -> Result<BufferSpec, Failure> {
         }
     };
     let invalid = |why: String| usage_error(&format!("`{text}`: {why}"));
+    let numbers =
+        [Scalar::U32, Scalar::I32, Scalar::F32].into_iter().find(|it| it.to_string() == kind);
+    let mut npy = None;
     let kind = match kind {
+        "npy" => {
+            let shape = parse_lengths(value);
+            size_from = shape.is_none().then(|| value.to_owned());
+            npy = Some(shape.unwrap_or_default());
+            // The size depends on the variable's type.
+            Kind::Output(Size::Bytes(0))
+        }
         "out" => Kind::Output(output_size()),
         "scratch" => Kind::Scratch(output_size()),
         "in" | "inout" => {
@@ -48,11 +66,17 @@ pub(super) fn parse(text: &str) -> Result<BufferSpec, Failure> {
             Kind::Input
         }
         other => {
-            let why = format!("`{other}` is none of in, inout, out, scratch, u32, i32, f32");
+            let why = format!("`{other}` is none of in, inout, out, npy, scratch, u32, i32, f32");
             return Err(invalid(why));
         }
     };
-    Ok(BufferSpec { binding: Binding { group, binding, name, kind }, bytes, size_from })
+    let binding = Binding { group, binding, name, kind };
+    Ok(BufferSpec { binding, bytes: bytes.map(Into::into), numbers, npy, is_by_name, size_from })
+}
+
+/// Parses `480x640` or `480,640`.
+pub(super) fn parse_lengths(text: &str) -> Option<Vec<usize>> {
+    text.split(['x', ',']).map(|len| len.trim().parse().ok()).collect()
 }
 
 /// Encodes numbers in little-endian order. `kind` is `u32`, `i32` or `f32`.
@@ -97,7 +121,7 @@ mod tests {
         );
         assert_eq!(
             (buffer.binding.kind, buffer.bytes),
-            (Kind::Input, Some([1_u32, 2, u32::MAX].map(u32::to_le_bytes).concat()))
+            (Kind::Input, Some([1_u32, 2, u32::MAX].map(u32::to_le_bytes).concat().into()))
         );
         let buffer = parse("3=out:64KiB").unwrap();
         assert_eq!(
@@ -106,7 +130,7 @@ mod tests {
         );
         assert_eq!(parse("3=scratch:table").unwrap().size_from.as_deref(), Some("table"));
         for malformed in
-            ["", "1", "1=out", "x=out:4", "1=nothing:4", "1=u32:-1", "1:../x=out:4", "1=f32:one"]
+            ["", "1", "1=out", "1x=out:4", "1=nothing:4", "1=u32:-1", "1:../x=out:4", "1=f32:one"]
         {
             assert!(parse(malformed).is_err(), "{malformed}");
         }

@@ -6,13 +6,14 @@
 //!
 //! Every error gives a line: that of the value if it is malformed, else that of its table.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use toml::Spanned;
 
 use super::{
-    BufferSpec, ClassArg, DEFAULT_STRIDE, Inputs, read_text, resolve_buffers, usage_error,
+    BufferSpec, ClassArg, DEFAULT_STRIDE, Scalar, read_text, resolve_buffers, usage_error,
 };
 use crate::cli::programs::files;
 use crate::cli::{Failure, exit};
@@ -88,9 +89,9 @@ struct DispatchTable {
 
 /// Reads a manifest, its shader, and the inputs that it names.
 ///
-/// Returns the program, the name and content of each such input, and the *class*: which GPUs must
+/// Returns the program, its buffers with those inputs, and the *class*: which GPUs must
 /// agree on the result. The default, `Portable`, means all of them.
-pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, ClassArg), Failure> {
+pub(super) fn read(path: &Path) -> Result<(GpuProgram, Vec<BufferSpec>, ClassArg), Failure> {
     let file = ManifestFile::parse(path)?;
     let manifest = &file.manifest;
     // The parent of a bare file name is `""`, which `canonicalize` does not accept.
@@ -103,7 +104,7 @@ pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, ClassArg), Failur
         }
     };
     let specs = file.convert(&manifest.bindings, |table| table.to_spec(dir))?;
-    let (bindings, inputs) = resolve_buffers(specs)
+    let bindings = resolve_buffers(&specs)
         .map_err(|(index, failure)| file.at_part(Part::Binding(index), failure))?;
     let mut stages = Vec::new();
     for stage in manifest.stages.iter().map(Spanned::get_ref) {
@@ -115,7 +116,7 @@ pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, ClassArg), Failur
         .map_err(|failure| file.at_part(Part::Shader, failure))?;
     let program = GpuProgram { shader, bindings, stages };
     program.check_parts().map_err(|(part, error)| file.at_part(part, error.into()))?;
-    Ok((program, inputs, class))
+    Ok((program, specs, class))
 }
 
 /// Adds the line to a node's refusal. Only the node parses the shader, so only it can tell that an
@@ -151,7 +152,10 @@ struct ManifestFile<'a> {
 
 impl<'a> ManifestFile<'a> {
     fn parse(path: &'a Path) -> Result<Self, Failure> {
-        let bytes = std::fs::read(path).map_err(|error| Failure::unreadable(path, &error))?;
+        let mut bytes = Vec::new();
+        crate::windows_text::to_utf8(&files::read(path)?[..])
+            .and_then(|mut text| text.read_to_end(&mut bytes))
+            .map_err(|error| Failure::unreadable(path, &error))?;
         let at = |offset, why: &str| malformed(why.to_owned()).in_line(path, line(&bytes, offset));
         let text =
             str::from_utf8(&bytes).map_err(|error| at(error.valid_up_to(), "this is not UTF-8"))?;
@@ -264,7 +268,14 @@ impl BindingTable {
         let name = self.name.parse().map_err(crate::error::EvalError::from)?;
         let binding = Binding { group: self.group, binding: self.binding, name, kind };
         let size_from = self.like.clone().filter(|_| !is_input);
-        Ok(BufferSpec { binding, bytes: sources.pop(), size_from })
+        let numbers = match self {
+            Self { u32: Some(_), .. } => Some(Scalar::U32),
+            Self { i32: Some(_), .. } => Some(Scalar::I32),
+            Self { f32: Some(_), .. } => Some(Scalar::F32),
+            _ => None,
+        };
+        let bytes = sources.pop().map(Into::into);
+        Ok(BufferSpec { binding, bytes, numbers, npy: None, is_by_name: false, size_from })
     }
 }
 
@@ -419,7 +430,7 @@ groups = [2]
                 .replace("u32 = [1]", &format!("file = '{file}'"));
             let path = dir.join("program.toml");
             fs::write(&path, manifest).unwrap();
-            super::read(&path).map(|(_, inputs, _)| inputs[0].1.clone())
+            super::read(&path).map(|(_, inputs, _)| inputs[0].bytes.clone().unwrap().to_vec())
         };
         assert_eq!(read("kernel.wgsl", "data/table").unwrap(), b"1234");
         assert_eq!(read("kernel.wgsl", "near").unwrap(), b"1234");

@@ -5,17 +5,21 @@
 //! devices may share a cached answer: all of them (portable), or those of one device class, a
 //! group of like GPUs with a name that begins with `gpu:`.
 
+mod arrays;
 mod bind;
 pub(crate) mod devices;
 mod manifest;
 
 use std::path::Path;
-use std::str::FromStr;
 
+use bytes::Bytes;
+
+pub(crate) use self::arrays::{GpuRun, OutputFiles};
 use crate::cli::{Failure, exit};
-use crate::error::{EvalError, Refusal};
-use crate::evaluator::gpu::{Binding, Devices, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
-use crate::request::{Class, Name, RelPath, Request};
+use crate::error::EvalError;
+use crate::evaluator::gpu::arrays::{ClassArg, Grid, Scalar, describe, npy};
+use crate::evaluator::gpu::{Binding, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
+use crate::request::{Class, Program, RelPath, Request, Slot, Source};
 
 /// The heading of these options in the help. clap needs it at each of them.
 const HEADING: &str = "Options for GPU programs";
@@ -26,18 +30,22 @@ const DEFAULT_STRIDE: u32 = 4;
 /// The options for GPU programs.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GpuArgs {
-    /// A buffer of a shader: `[GROUP.]BINDING[:NAME]=KIND:VALUE`. KIND is `in` or `inout` with a
-    /// file, `out` or `scratch` with a size or the name of a buffer of the same size, or `u32`,
-    /// `i32` or `f32` with numbers. May be repeated.
+    /// A buffer of a shader: `VARIABLE=KIND:VALUE` or `[GROUP.]BINDING[:NAME]=KIND:VALUE`. KIND is
+    /// `in` or `inout` with a `.npy` or raw file, `out` or `scratch` with a size or the name of a
+    /// like buffer, `npy` with the shape of an output such as `480x640`, or `u32`, `i32` or `f32`
+    /// with numbers. May be repeated.
     #[arg(help_heading = HEADING, long = "bind", value_name = "BINDING")]
     binds: Vec<String>,
     /// Workgroups in x, y and z, for example `16,16` [default: one invocation for every four bytes
-    /// of the first output].
+    /// of the first output; with named variables or arrays, for each of its elements].
     #[arg(help_heading = HEADING, long, value_name = "X[,Y[,Z]]")]
     groups: Option<String>,
+    /// Invocations in x, y and z, or the name of a variable that gets one for each element.
+    #[arg(help_heading = HEADING, long, value_name = "X[,Y[,Z]]|NAME", conflicts_with = "groups")]
+    grid: Option<String>,
     /// Which devices must give the same answer: `portable` for all, `device` for those like the
-    /// best one here, or a class that `evalmesh devices` lists [default: that of the manifest, else
-    /// portable].
+    /// best one here or else at a peer, or a class that `evalmesh devices` lists [default: that of
+    /// the manifest, else portable].
     #[arg(help_heading = HEADING, long, value_name = "CLASS")]
     class: Option<ClassArg>,
     /// Loop iterations that each invocation may take.
@@ -48,38 +56,14 @@ pub(crate) struct GpuArgs {
     approximate: bool,
 }
 
-/// The value of `--class`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ClassArg {
-    Portable,
-    /// The class of the best device of the node that answers.
-    BestDevice,
-    Device(Name),
-}
-
-impl FromStr for ClassArg {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "portable" => Ok(Self::Portable),
-            "device" => Ok(Self::BestDevice),
-            name if name.starts_with("gpu:") => {
-                name.parse().map(Self::Device).map_err(|error| format!("{error}"))
-            }
-            _ => Err("use `portable`, `device`, or the name of a class, which begins with `gpu:`"
-                .to_owned()),
-        }
-    }
-}
-
 /// Whether the extension is that of a GPU program: a shader or a manifest.
 pub(crate) fn is_gpu(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "wgsl" || extension == "toml")
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("wgsl"))
+        || is_manifest(path)
 }
 
 fn is_manifest(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "toml")
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
 }
 
 /// Adds the line of the mistake if a node has refused the program of the manifest at `path`.
@@ -88,52 +72,116 @@ pub(crate) fn locate(path: &Path, failure: Failure) -> Failure {
 }
 
 /// A buffer as `--bind` or a manifest describes it.
+#[derive(Debug)]
 struct BufferSpec {
     binding: Binding,
     /// The content of an input.
-    bytes: Option<Vec<u8>>,
+    bytes: Option<Bytes>,
+    /// The type of the content, if that is a list of numbers.
+    numbers: Option<Scalar>,
+    /// The shape of an output of the kind `npy`. Empty if `size_from` gives it.
+    npy: Option<Vec<usize>>,
+    /// Whether the binding's name is that of a variable, from which its numbers are taken.
+    is_by_name: bool,
     /// The name of the buffer that determines this one's size. If set, the index in the binding's
     /// `Size::Of` is a placeholder until `resolve_buffers` has run.
     size_from: Option<String>,
 }
 
-/// Builds the request. If the returned class is `BestDevice`, the caller must still pass the
-/// request to [`with_best_device_class`]. `entry` names the shader's entry point; empty means
-/// `main`.
+impl BufferSpec {
+    /// Whether it is only one member of a structure.
+    fn is_member(&self) -> bool {
+        self.is_by_name && self.binding.name.as_str().contains('.')
+    }
+}
+
+/// Begins the request. The caller adds its files, and then completes it with [`GpuRun::bind`].
+/// `entry` names the shader's entry point; empty means the default.
 pub(crate) fn build_request(
     path: &Path,
     entry: &str,
     args: &GpuArgs,
-) -> Result<(Request, ClassArg), Failure> {
-    let (program, inputs, class) = if is_manifest(path) {
-        if !args.binds.is_empty() || args.groups.is_some() || !entry.is_empty() {
-            return Err(usage_error("a manifest replaces --bind, --groups and --entry"));
+) -> Result<(Request, GpuRun), Failure> {
+    let entry = (!entry.is_empty()).then(|| entry.to_owned());
+    let mut run = if is_manifest(path) {
+        if !args.binds.is_empty() || args.groups.is_some() || args.grid.is_some() || entry.is_some()
+        {
+            return Err(usage_error("a manifest replaces --bind, --grid, --groups and --entry"));
         }
-        manifest::read(path)?
+        let (program, buffers, class) = manifest::read(path)?;
+        GpuRun {
+            path: path.to_owned(),
+            shader: program.shader.clone(),
+            class,
+            buffers,
+            program: Some(program),
+            entry,
+            grid: Grid::default(),
+        }
     } else {
-        let specs =
-            args.binds.iter().map(|text| bind::parse(text)).collect::<Result<Vec<_>, Failure>>()?;
-        let (bindings, inputs) = resolve_buffers(specs).map_err(|(_, failure)| failure)?;
-        let groups = match &args.groups {
-            Some(text) => Groups::Fixed(bind::parse_groups(text)?),
+        from_options(path, entry, args)?
+    };
+    let mut request = match &run.program {
+        Some(program) => program.request()?,
+        // The program depends on the shapes of the inputs.
+        None => Request::new(Program::gpu(Bytes::new())),
+    };
+    for spec in &run.buffers {
+        if let Some(bytes) = spec.bytes.clone() {
+            request = request.input(slot(&spec.binding.name), Source::Payload(bytes.into()));
+        }
+    }
+    run.class = args.class.clone().unwrap_or(run.class);
+    // A new request is portable, and only the node knows which device is its best.
+    if let ClassArg::Device(name) = &run.class {
+        request.class = Class::Device(name.clone());
+    }
+    request.options.approximate = args.approximate;
+    request.options.steps = args.steps;
+    Ok((request, run))
+}
+
+fn from_options(path: &Path, entry: Option<String>, args: &GpuArgs) -> Result<GpuRun, Failure> {
+    let mut buffers: Vec<BufferSpec> = Vec::new();
+    let shader = read_text(path)?;
+    for text in &args.binds {
+        let mut spec = bind::parse(text)?;
+        if spec.is_by_name {
+            let name = spec.binding.name.as_str();
+            let interface = describe(&shader)?;
+            let variable = interface.named(name).map_err(EvalError::from)?;
+            if buffers.iter().any(|other| other.binding.name == spec.binding.name) {
+                return Err(EvalError::from(variable.refuse(name, "it is given twice")).into());
+            }
+            spec.binding.group = variable.group;
+            spec.binding.binding = variable.binding;
+        }
+        buffers.push(spec);
+    }
+    let groups = args.groups.as_deref().map(bind::parse_groups).transpose()?;
+    let grid = match (&args.grid, groups) {
+        (Some(text), _) => {
+            bind::parse_lengths(text).map_or_else(|| Grid::Like(text.clone()), Grid::Invocations)
+        }
+        (None, Some(groups)) => Grid::Workgroups(groups.map(|count| count as usize).to_vec()),
+        (None, None) => Grid::OfOutputs,
+    };
+    let is_of_arrays = |spec: &BufferSpec| {
+        spec.is_by_name || spec.npy.is_some() || spec.bytes.as_deref().is_some_and(npy::is_npy)
+    };
+    let mut program = None;
+    if args.grid.is_none() && !buffers.is_empty() && !buffers.iter().any(is_of_arrays) {
+        let bindings = resolve_buffers(&buffers).map_err(|(_, failure)| failure)?;
+        let groups = match groups {
+            Some(groups) => Groups::Fixed(groups),
             None => default_groups(&bindings)?,
         };
-        let entry = if entry.is_empty() { "main" } else { entry }.to_owned();
+        let entry = entry.as_deref().unwrap_or("main").to_owned();
         let stages = vec![Stage { repeat: 1, dispatches: vec![Dispatch { entry, groups }] }];
-        (GpuProgram { shader: read_text(path)?, bindings, stages }, inputs, ClassArg::Portable)
-    };
-    let mut request = program.request()?;
-    for (name, bytes) in inputs {
-        request = add_input(request, name.as_str(), bytes)?;
+        program = Some(GpuProgram { shader: shader.clone(), bindings, stages });
     }
-    let class = args.class.clone().unwrap_or(class);
-    match &class {
-        // A new request is portable, and only the node knows which device is its best.
-        ClassArg::Portable | ClassArg::BestDevice => {}
-        ClassArg::Device(name) => request.class = Class::Device(name.clone()),
-    }
-    (request.options.approximate, request.options.steps) = (args.approximate, args.steps);
-    Ok((request, class))
+    let class = ClassArg::Portable;
+    Ok(GpuRun { path: path.to_owned(), shader, class, buffers, program, entry, grid })
 }
 
 /// The encoded program of a manifest, and whether it is portable.
@@ -146,39 +194,18 @@ pub(crate) fn read_program(path: &Path) -> Result<(bytes::Bytes, bool), Failure>
     Ok((program.encode()?.into(), class == ClassArg::Portable))
 }
 
-/// Sets the class of a request to that of the node's best device.
-pub(crate) fn with_best_device_class(
-    request: Request,
-    devices: &Devices,
-) -> Result<Request, Failure> {
-    let no_device = || {
-        EvalError::from(Refusal::NoDevice {
-            wanted: "any device".to_owned(),
-            why: devices.summary(),
-        })
-    };
-    let class = devices.best_class().cloned().ok_or_else(no_device)?;
-    Ok(request.class(Class::Device(class)))
+/// Where a request carries the content of the buffer with this name.
+fn slot(name: &RelPath) -> Slot {
+    if name.as_str() == "stdin" { Slot::Stdin } else { Slot::File(name.clone()) }
 }
 
-/// Adds the content of an input buffer. Requests carry it as a file with the buffer's name, or as
-/// standard input if that name is `stdin`.
-fn add_input(request: Request, name: &str, bytes: Vec<u8>) -> Result<Request, Failure> {
-    if name == "stdin" {
-        return Ok(request.stdin(bytes));
-    }
-    request.file(name, bytes).map_err(|error| EvalError::from(error).into())
-}
-
-/// The names and bytes of input buffers.
-type Inputs = Vec<(RelPath, Vec<u8>)>;
-
-/// Splits buffers into bindings and input contents, and resolves each `size_from` to an index.
-/// An error comes with the index of its buffer.
-fn resolve_buffers(specs: Vec<BufferSpec>) -> Result<(Vec<Binding>, Inputs), (usize, Failure)> {
+/// The bindings of buffers, with each `size_from` resolved to an index. An error comes with the
+/// index of its buffer.
+fn resolve_buffers(specs: &[BufferSpec]) -> Result<Vec<Binding>, (usize, Failure)> {
     let names: Vec<_> = specs.iter().map(|spec| spec.binding.name.clone()).collect();
-    let (mut bindings, mut inputs) = (Vec::new(), Vec::new());
-    for BufferSpec { mut binding, bytes, size_from } in specs {
+    let mut bindings = Vec::new();
+    for BufferSpec { binding, size_from, .. } in specs {
+        let mut binding = binding.clone();
         if let Some(size_from) = size_from {
             let other = names.iter().position(|name| name.as_str() == size_from);
             let index = other.and_then(|index| u32::try_from(index).ok());
@@ -195,10 +222,9 @@ fn resolve_buffers(specs: Vec<BufferSpec>) -> Result<(Vec<Binding>, Inputs), (us
                 Kind::Output(_) | Kind::Scratch(_) | Kind::Input | Kind::InOut => {}
             }
         }
-        inputs.extend(bytes.map(|bytes| (binding.name.clone(), bytes)));
         bindings.push(binding);
     }
-    Ok((bindings, inputs))
+    Ok(bindings)
 }
 
 /// As many workgroups as the first output needs, with one invocation for every four bytes.
@@ -212,7 +238,8 @@ fn default_groups(bindings: &[Binding]) -> Result<Groups, Failure> {
 }
 
 fn read_text(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path).map_err(|error| Failure::unreadable(path, &error))
+    let text = crate::windows_text::decode(&super::files::read(path)?);
+    text.map_err(|error| Failure::unreadable(path, &error))
 }
 
 fn usage_error(message: &str) -> Failure {

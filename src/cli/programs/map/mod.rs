@@ -126,11 +126,14 @@ fn inputs(listed: Option<&[OsString]>, end: u8) -> impl Stream<Item = Result<Str
     let (sender, mut lines) = mpsc::channel(MAX_AHEAD);
     // A thread of its own, which does not keep the process from ending.
     std::thread::spawn(move || {
-        for line in io::stdin().lock().split(end) {
+        let unreadable = |error| Failure::unreadable(Path::new("standard input"), &error);
+        let text = match crate::windows_text::to_utf8(io::stdin().lock()) {
+            Ok(text) => text,
+            Err(error) => return drop(sender.blocking_send(Err(unreadable(error)))),
+        };
+        for line in text.split(end) {
             let is_last = line.is_err();
-            let line =
-                line.map_err(|error| Failure::unreadable(Path::new("standard input"), &error));
-            let input = line.and_then(|mut line| {
+            let input = line.map_err(unreadable).and_then(|mut line| {
                 line.pop_if(|last| end == b'\n' && *last == b'\r');
                 let not_text = |_| Failure::new(exit::USAGE, "an input is not UTF-8", None);
                 String::from_utf8(line).map_err(not_text)

@@ -16,6 +16,7 @@ use crate::cli::Failure;
 use crate::cli::programs::answer::{answer_json, data};
 use crate::cli::programs::files;
 use crate::cli::programs::files::{Mounts, NamedFile};
+use crate::cli::programs::shader::Shader;
 use crate::cli::programs::{live, run};
 use crate::client::Host;
 use crate::error::EvalError;
@@ -39,6 +40,7 @@ pub(super) struct Programs<'a> {
     place: Place,
     /// All that the requests of the jobs have in common.
     request: Request,
+    shader: Shader,
     mounts: Mounts,
     /// With placeholders: the arguments, and the options `--file` that have any.
     arguments: Vec<String>,
@@ -55,13 +57,15 @@ impl<'a> Programs<'a> {
         arguments.extend((!is_used && files.is_empty()).then(|| "{}".to_owned()));
         args.run.refuse_command_options()?;
         let mut mounts = files::parse_mounts(&args.run.dirs, &args.run.read_only_dirs)?;
-        let (request, on_best_device) = run::build_request(&args.run, &[], &shared, &mut mounts)?;
+        let (request, shader) = run::build_request(&args.run, &[], &shared, &mut mounts)?;
         let node = args.run.node.open(&request.capabilities).await?;
-        let mut request = run::on_device(request, on_best_device, &node).await?;
+        let place = node.place_named(args.run.on.as_deref().unwrap_or("anywhere")).await?;
+        let mut request = shader.with_class(request, &node, place).await?;
         let mut stored = Vec::new();
         for payload in request.payloads_mut().filter(|payload| payload.len() > MAX_INLINE_BYTES) {
             // Stored once instead of sent with each job, unless the disk is full.
             if let Some(bytes) = payload.bytes()
+                && !shader.reads(bytes)
                 && let Ok(blob) = node.write_payload(&bytes[..]).await
             {
                 stored.push(bytes.clone());
@@ -70,7 +74,6 @@ impl<'a> Programs<'a> {
         }
         let workers = node.call(calls::workers(true)).await?;
         let names = node.call(calls::names()).await?;
-        let place = node.place_named(args.run.on.as_deref().unwrap_or("anywhere")).await?;
         let for_fleet = || tasks_for(workers.iter().map(|(_, offer, _)| offer.jobs));
         let capacity = args.jobs.map_or_else(for_fleet, |jobs| jobs.get().into());
         Ok(Self {
@@ -81,6 +84,7 @@ impl<'a> Programs<'a> {
             capacity,
             place,
             request,
+            shader,
             mounts,
             arguments,
             files,
@@ -144,7 +148,8 @@ impl Runner for Programs<'_> {
     }
 
     async fn run(&self, input: &str, _: bool) -> Result<Option<Self::Done>, Failure> {
-        let (request, started) = (self.request(input)?, Stopwatch::start());
+        let (request, conversion) = self.shader.bind(self.request(input)?)?;
+        let started = Stopwatch::start();
         let place = async |request| {
             let session = random_name().map_err(CallError::Eval)?;
             self.node.call(calls::run(session, self.place, request, false)).await
@@ -160,7 +165,10 @@ impl Runner for Programs<'_> {
             placed => placed,
         };
         match placed {
-            Ok((answer, report)) => Ok(Some((answer, report, started.elapsed()))),
+            Ok((answer, report)) => {
+                let has_output_dir = self.args.run.printing.output_dir().is_some();
+                Ok(Some((conversion.apply(answer, has_output_dir)?, report, started.elapsed())))
+            }
             Err(error) => Err(live::with_output(&self.node, request, error.into()).await),
         }
     }

@@ -71,8 +71,10 @@ impl Device {
         let required = required_limits(&supported)?;
         let features = adapter.features() & Features::SUBGROUP;
         let opened = poll_once(adapter.request_device(&wgpu::DeviceDescriptor {
-            // A cache does not change results, so it is no part of the class.
-            required_features: features | adapter.features() & Features::PIPELINE_CACHE,
+            // A cache does not change results, so it is no part of the class. Whether there is
+            // `f16` is in the class already, with the adapter's features.
+            required_features: features
+                | adapter.features() & (Features::PIPELINE_CACHE | Features::SHADER_F16),
             required_limits: required.clone(),
             memory_hints: wgpu::MemoryHints::Performance,
             ..wgpu::DeviceDescriptor::default()

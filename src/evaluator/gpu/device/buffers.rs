@@ -22,10 +22,13 @@ use wgpu::{
 };
 
 use super::program::{CompiledProgram, ShadowLayout};
+use super::tiles::TILE_BYTES;
 use super::{DeviceError, Gpu};
 use crate::error::LimitHit;
 use crate::evaluator::gpu::program::Binding;
-use crate::evaluator::gpu::shader::{Access, CONTROL_GROUP, CONTROL_HEADER_WORDS, control_word};
+use crate::evaluator::gpu::shader::{
+    Access, CONTROL_GROUP, CONTROL_HEADER_WORDS, TILE_BINDING, control_word,
+};
 
 /// The size of the control buffer's header.
 const CONTROL_HEADER_BYTES: u64 = CONTROL_HEADER_WORDS as u64 * 4;
@@ -39,6 +42,8 @@ pub(super) struct BufferSet {
     /// The buffer of each binding.
     buffers: Vec<Buffer>,
     control: Buffer,
+    /// The tile buffer, if the program runs in tiles.
+    pub(super) tile: Option<Buffer>,
     /// The size of the shadow memory, and where each checked buffer's part of it starts.
     shadow: ShadowLayout,
     /// The bind groups, each with its `@group` number.
@@ -92,10 +97,13 @@ impl BufferSet {
                 })
                 .collect();
             let control = buffer(control_bytes, storage);
-            let groups = bind_groups(gpu, program, &buffers, &control);
+            let tile = program
+                .is_tiled
+                .then(|| buffer(TILE_BYTES, BufferUsages::UNIFORM | BufferUsages::COPY_DST));
+            let groups = bind_groups(gpu, program, &buffers, &control, tile.as_ref());
             let upload = buffer(upload_bytes, BufferUsages::MAP_WRITE | BufferUsages::COPY_SRC);
             let download = buffer(download_bytes, BufferUsages::MAP_READ | BufferUsages::COPY_DST);
-            Ok(Self { sizes, buffers, control, shadow, groups, upload, download })
+            Ok(Self { sizes, buffers, control, tile, shadow, groups, upload, download })
         })
     }
 
@@ -272,6 +280,7 @@ fn bind_groups(
     program: &CompiledProgram,
     buffers: &[Buffer],
     control: &Buffer,
+    tile: Option<&Buffer>,
 ) -> Vec<(u32, BindGroup)> {
     let group = |(number, layout): &(u32, wgpu::BindGroupLayout)| {
         let in_group = program.resources.iter().zip(buffers);
@@ -284,6 +293,10 @@ fn bind_groups(
             .collect();
         if *number == CONTROL_GROUP {
             entries.push(BindGroupEntry { binding: 0, resource: control.as_entire_binding() });
+            if let Some(tile) = tile {
+                let resource = tile.as_entire_binding();
+                entries.push(BindGroupEntry { binding: TILE_BINDING, resource });
+            }
         }
         let descriptor = BindGroupDescriptor { label: None, layout, entries: &entries };
         (*number, gpu.device.create_bind_group(&descriptor))

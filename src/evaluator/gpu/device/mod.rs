@@ -11,6 +11,7 @@ mod probes;
 mod program;
 mod run;
 mod selftest;
+mod tiles;
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -17,12 +17,14 @@ use wgpu::{
     ShaderModuleDescriptor, ShaderSource, ShaderStages,
 };
 
+use super::tiles::{TILE_BYTES, Tile};
 use super::{DeviceError, Gpu};
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::gpu::limits;
 use crate::evaluator::gpu::program::{Binding, Dispatch, GpuProgram, Groups, Kind};
 use crate::evaluator::gpu::shader::{
-    self, Access, CONTROL_GROUP, CONTROL_HEADER_WORDS, PreparedShader, RaceDetector, Resource,
+    self, Access, CONTROL_GROUP, CONTROL_HEADER_WORDS, Features, PreparedShader, RaceDetector,
+    Resource, TILE_BINDING,
 };
 
 /// A program that is ready to run on one device.
@@ -37,6 +39,8 @@ pub(super) struct CompiledProgram {
     pipelines: BTreeMap<String, (ComputePipeline, [u32; 3])>,
     /// The variables that the shader checks for data races. `None` if it checks none.
     pub(super) race_detector: Option<RaceDetector>,
+    /// Whether the shader reads the tile buffer.
+    pub(super) is_tiled: bool,
 }
 
 /// A dispatch whose workgroup count is known.
@@ -56,10 +60,16 @@ impl CompiledProgram {
         gpu: &Gpu,
         program: GpuProgram,
         portable: bool,
+        is_tiled: bool,
         cache: Option<&wgpu::PipelineCache>,
     ) -> Result<Self, DeviceError> {
-        let PreparedShader { module, resources, entries, race_detector } =
-            shader::prepare(&program.shader, gpu.limits.subgroups, portable)?;
+        let f16 = gpu.device.features().contains(wgpu::Features::SHADER_F16);
+        let features = Features { subgroups: gpu.limits.subgroups, f16 };
+        let PreparedShader { mut module, resources, entries, race_detector } =
+            shader::prepare(&program.shader, features, portable)?;
+        if is_tiled {
+            shader::run_in_tiles(&mut module);
+        }
         race_detector.as_ref().map_or(Ok(()), |race_detector| {
             race_detector.check_workgroup_memory(gpu.limits.workgroup_bytes)
         })?;
@@ -73,7 +83,7 @@ impl CompiledProgram {
         };
         let used_entries =
             program.entries().map(find_entry).collect::<Result<Vec<_>, Refusal>>()?;
-        let layouts = bind_group_layouts(gpu, &resources, race_detector.is_some())?;
+        let layouts = bind_group_layouts(gpu, &resources, race_detector.is_some(), is_tiled)?;
         let pipelines = gpu.with_error_scopes(|| {
             let source = ShaderSource::Naga(std::borrow::Cow::Owned(module));
             let module =
@@ -100,7 +110,7 @@ impl CompiledProgram {
             };
             Ok(used_entries.into_iter().map(pipeline).collect())
         })?;
-        Ok(Self { program, resources, layouts, pipelines, race_detector })
+        Ok(Self { program, resources, layouts, pipelines, race_detector, is_tiled })
     }
 
     /// Lays out the shadow memory, given the size in bytes of each binding.
@@ -134,9 +144,13 @@ impl CompiledProgram {
             self.program.bindings.iter().zip(&self.resources).zip(&sizes)
         {
             let why = if *size < resource.bytes {
-                format!("it has {size} bytes, the shader's variable {}", resource.bytes)
+                format!(
+                    "it has {size} bytes, the shader's variable {} ({resource})",
+                    resource.bytes
+                )
             } else if resource.access == Access::Uniform && *size > limits::MAX_UNIFORM_BYTES {
-                format!("it has {size} bytes, a uniform at most {}", limits::MAX_UNIFORM_BYTES)
+                let bound = limits::MAX_UNIFORM_BYTES;
+                format!("it has {size} bytes, a uniform at most {bound} ({resource})")
             } else {
                 continue;
             };
@@ -173,6 +187,11 @@ impl CompiledProgram {
                 all.extend_from_slice(&one_repetition);
             }
         }
+        let found = all.iter().map(|dispatch| Tile::count(dispatch.workgroups)).sum();
+        if found > limits::MAX_DISPATCHES {
+            let rule = "dispatches, with large ones split".to_owned();
+            return Err(Refusal::TooLarge { rule, found, bound: limits::MAX_DISPATCHES }.into());
+        }
         Ok(all)
     }
 
@@ -194,25 +213,25 @@ impl CompiledProgram {
                 let bytes = sizes.get(binding as usize).copied().unwrap_or(0);
                 let groups =
                     bytes.div_ceil(u64::from(stride)).div_ceil(u64::from(group_size[0])).max(1);
-                let bound = u64::from(limits::MAX_WORKGROUPS_PER_DIMENSION);
-                let too_large = || Refusal::TooLarge {
-                    rule: "workgroups that cover a buffer".to_owned(),
-                    found: groups,
-                    bound,
-                };
-                let within = u32::try_from(groups)
-                    .ok()
-                    .filter(|groups| *groups <= limits::MAX_WORKGROUPS_PER_DIMENSION);
-                [within.ok_or_else(too_large)?, 1, 1]
+                [u32::try_from(groups).unwrap_or(u32::MAX), 1, 1]
             }
         };
+        // The id of an invocation has 32 bits for each direction.
+        for (count, size) in groups.iter().zip(group_size) {
+            let found = u64::from(*count) * u64::from(*size);
+            if found >= u64::from(u32::MAX) {
+                let rule = "invocations in one direction".to_owned();
+                return Err(Refusal::TooLarge { rule, found, bound: (u32::MAX - 1).into() }.into());
+            }
+        }
         let product = |counts: &[u32]| {
             counts.iter().fold(1_u64, |product, count| product.saturating_mul(u64::from(*count)))
         };
         let group_count = product(&groups);
         // The race detector has a fixed number of bits to identify a workgroup.
         if self.race_detector.is_some() && group_count > limits::MAX_RACE_CHECKED_WORKGROUPS {
-            let rule = "workgroups of a portable dispatch".to_owned();
+            let rule =
+                "workgroups of a portable dispatch (`--class device` allows more)".to_owned();
             return Err(Refusal::TooLarge {
                 rule,
                 found: group_count,
@@ -234,7 +253,7 @@ fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Re
         let name = format!("@group({}) @binding({})", resource.group, resource.binding);
         return Err(Refusal::Binding {
             name,
-            why: "the shader has this variable and nothing is bound to it".to_owned(),
+            why: format!("the shader has {resource}, and nothing is bound to it"),
         });
     }
     let storage = resources.iter().filter(|resource| resource.access != Access::Uniform).count();
@@ -253,20 +272,25 @@ fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Re
         };
         let mut found = resources.iter().filter(|resource| is_same_slot(binding, resource));
         let resource = found.next().ok_or_else(|| {
+            let all: Vec<_> = resources.iter().map(Resource::to_string).collect();
             refuse(&format!(
-                "the shader has no variable at @group({}) @binding({})",
-                binding.group, binding.binding
+                "the shader has no variable at @group({}) @binding({}), only {}",
+                binding.group,
+                binding.binding,
+                all.join(", ")
             ))
         })?;
-        if found.next().is_some() {
-            return Err(refuse("the shader has two variables there"));
+        if let Some(other) = found.next() {
+            return Err(refuse(&format!(
+                "the shader has two variables there: {resource}, {other}"
+            )));
         }
         // The shader must be able to write every buffer that is not a pure input.
         match (&binding.kind, resource.access) {
             (Kind::Input, _) | (_, Access::ReadWrite) => Ok(resource.clone()),
-            (_, Access::Read | Access::Uniform) => {
-                Err(refuse("the shader only reads it: say `var<storage, read_write>`"))
-            }
+            (_, Access::Read | Access::Uniform) => Err(refuse(&format!(
+                "the shader only reads it: say `var<storage, read_write>` for {resource}"
+            ))),
         }
     };
     program.bindings.iter().map(find_variable).collect()
@@ -281,13 +305,22 @@ fn bind_group_layouts(
     gpu: &Gpu,
     resources: &[Resource],
     has_shadow: bool,
+    is_tiled: bool,
 ) -> Result<Vec<(u32, BindGroupLayout)>, DeviceError> {
     let mut entries: BTreeMap<u32, Vec<BindGroupLayoutEntry>> = BTreeMap::new();
     // The control buffer holds at least its header, plus one word if there is shadow memory.
-    let (access, bytes) =
-        (Access::ReadWrite, (CONTROL_HEADER_WORDS + usize::from(has_shadow)) as u64 * 4);
-    let control = Resource { group: CONTROL_GROUP, binding: 0, access, bytes };
-    for resource in resources.iter().chain([&control]) {
+    let control_bytes = (CONTROL_HEADER_WORDS + usize::from(has_shadow)) as u64 * 4;
+    let added = |binding, access, bytes| Resource {
+        name: String::new(),
+        line: 0,
+        group: CONTROL_GROUP,
+        binding,
+        access,
+        bytes,
+    };
+    let control = added(0, Access::ReadWrite, control_bytes);
+    let tile = is_tiled.then(|| added(TILE_BINDING, Access::Uniform, TILE_BYTES));
+    for resource in resources.iter().chain([&control]).chain(&tile) {
         let ty = match resource.access {
             Access::Uniform => BufferBindingType::Uniform,
             Access::Read => BufferBindingType::Storage { read_only: true },

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::buffers::{BufferSet, Outputs};
 use super::program::{CompiledProgram, ResolvedDispatch};
+use super::tiles::{TILE_BYTES, Tile};
 use super::{DeviceError, Gpu};
 use crate::error::LimitHit;
 use crate::evaluator::gpu::limits::{MAX_CACHED_PROGRAMS, MAX_PIPELINE_BYTES};
@@ -35,8 +36,19 @@ pub(in crate::evaluator::gpu) struct Task<'a> {
     pub(in crate::evaluator::gpu) max_steps: u32,
 }
 
-/// The hash of an encoded program, and whether it was compiled as portable.
-type ProgramKey = (Digest, bool);
+/// The hash of an encoded program, and how it was compiled.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ProgramKey {
+    digest: Digest,
+    portable: bool,
+    is_tiled: bool,
+}
+
+impl ProgramKey {
+    fn untiled(program: &[u8], portable: bool) -> Self {
+        Self { digest: Digest::of(program), portable, is_tiled: false }
+    }
+}
 
 /// An open GPU with its caches.
 pub(in crate::evaluator::gpu) struct Device {
@@ -64,7 +76,14 @@ impl Device {
         &mut self,
         task: &mut Task<'_>,
     ) -> Result<(Duration, Outputs), DeviceError> {
-        let key = (Digest::of(task.program), task.portable);
+        let mut key = ProgramKey::untiled(task.program, task.portable);
+        if !self.programs.contains_key(&key) {
+            self.insert(key, task.program, None)?;
+        }
+        // Whether tiles are needed depends on the inputs, and on the size of a workgroup.
+        let untiled = &self.programs[&key];
+        let dispatches = untiled.dispatches(&untiled.sizes(task.lengths)?)?;
+        key.is_tiled = dispatches.iter().any(|dispatch| Tile::count(dispatch.workgroups) > 1);
         if !self.programs.contains_key(&key) {
             self.insert(key, task.program, None)?;
         }
@@ -84,7 +103,7 @@ impl Device {
         cached: Option<&[u8]>,
     ) -> Result<Option<Vec<u8>>, DeviceError> {
         let cache = self.gpu.pipeline_cache(cached)?;
-        self.insert((Digest::of(program), portable), program, cache.as_ref())?;
+        self.insert(ProgramKey::untiled(program, portable), program, cache.as_ref())?;
         let data = cache.and_then(|cache| cache.get_data());
         Ok(data.filter(|data| data.len() as u64 <= MAX_PIPELINE_BYTES))
     }
@@ -95,7 +114,8 @@ impl Device {
         program: &[u8],
         cache: Option<&wgpu::PipelineCache>,
     ) -> Result<(), DeviceError> {
-        let compiled = CompiledProgram::new(&self.gpu, GpuProgram::decode(program)?, key.1, cache)?;
+        let program = GpuProgram::decode(program)?;
+        let compiled = CompiledProgram::new(&self.gpu, program, key.portable, key.is_tiled, cache)?;
         if self.programs.len() >= MAX_CACHED_PROGRAMS {
             self.programs.clear();
             self.cached_buffers.clear();
@@ -146,20 +166,9 @@ fn execute(
         let mut encoder =
             gpu.device.create_command_encoder(&wgpu::CommandEncoderDescriptor::default());
         buffers.encode_init(bindings, &mut encoder);
-        // Shadow memory must be cleared before each dispatch, which is possible only between
-        // passes.
-        let dispatches_per_pass =
-            if program.race_detector.is_some() { 1 } else { dispatches.len() };
-        for pass_dispatches in dispatches.chunks(dispatches_per_pass.max(1)) {
-            buffers.encode_clear_shadow(&mut encoder);
-            let mut pass = encoder.begin_compute_pass(&wgpu::ComputePassDescriptor::default());
-            for (group, bind_group) in &buffers.groups {
-                pass.set_bind_group(*group, bind_group, &[]);
-            }
-            for ResolvedDispatch { pipeline, workgroups: [x, y, z], .. } in pass_dispatches {
-                pass.set_pipeline(pipeline);
-                pass.dispatch_workgroups(*x, *y, *z);
-            }
+        match &buffers.tile {
+            Some(tile) => encode_tiles(gpu, buffers, tile, &dispatches, &mut encoder),
+            None => encode_whole(program, buffers, &dispatches, &mut encoder),
         }
         buffers.encode_download(bindings, &mut encoder);
         gpu.queue.submit([encoder.finish()]);
@@ -172,4 +181,65 @@ fn execute(
         }
         Ok((watch.elapsed(), outputs))
     })
+}
+
+fn encode_whole(
+    program: &CompiledProgram,
+    buffers: &BufferSet,
+    dispatches: &[ResolvedDispatch<'_>],
+    encoder: &mut wgpu::CommandEncoder,
+) {
+    // Shadow memory must be cleared before each dispatch, which is possible only between passes.
+    let dispatches_per_pass = if program.race_detector.is_some() { 1 } else { dispatches.len() };
+    for pass_dispatches in dispatches.chunks(dispatches_per_pass.max(1)) {
+        buffers.encode_clear_shadow(encoder);
+        let mut pass = begin_pass(buffers, encoder);
+        for ResolvedDispatch { pipeline, workgroups: [x, y, z], .. } in pass_dispatches {
+            pass.set_pipeline(pipeline);
+            pass.dispatch_workgroups(*x, *y, *z);
+        }
+    }
+}
+
+/// Encodes a pass for each tile, before which `tile_buffer` is filled from a table of all tiles.
+fn encode_tiles(
+    gpu: &Gpu,
+    buffers: &BufferSet,
+    tile_buffer: &wgpu::Buffer,
+    dispatches: &[ResolvedDispatch<'_>],
+    encoder: &mut wgpu::CommandEncoder,
+) {
+    let tiles = dispatches.iter().flat_map(|dispatch| Tile::split(dispatch.workgroups));
+    let content: Vec<u8> = tiles.flat_map(Tile::encode).collect();
+    let table = gpu.device.create_buffer(&wgpu::BufferDescriptor {
+        label: None,
+        size: content.len() as u64,
+        usage: wgpu::BufferUsages::COPY_SRC | wgpu::BufferUsages::COPY_DST,
+        mapped_at_creation: false,
+    });
+    gpu.queue.write_buffer(&table, 0, &content);
+    let mut offset = 0;
+    for dispatch in dispatches {
+        // The tiles of a dispatch share their shadow memory, so races between them are found.
+        buffers.encode_clear_shadow(encoder);
+        for tile in Tile::split(dispatch.workgroups) {
+            encoder.copy_buffer_to_buffer(&table, offset, tile_buffer, 0, TILE_BYTES);
+            offset += TILE_BYTES;
+            let [x, y, z] = tile.workgroups();
+            let mut pass = begin_pass(buffers, encoder);
+            pass.set_pipeline(dispatch.pipeline);
+            pass.dispatch_workgroups(x, y, z);
+        }
+    }
+}
+
+fn begin_pass<'a>(
+    buffers: &BufferSet,
+    encoder: &'a mut wgpu::CommandEncoder,
+) -> wgpu::ComputePass<'a> {
+    let mut pass = encoder.begin_compute_pass(&wgpu::ComputePassDescriptor::default());
+    for (group, bind_group) in &buffers.groups {
+        pass.set_bind_group(*group, bind_group, &[]);
+    }
+    pass
 }

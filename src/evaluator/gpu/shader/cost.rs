@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use naga::valid::ModuleInfo;
-use naga::{AddressSpace, Function, Handle, Module, ShaderStage, Statement};
+use naga::{AddressSpace, Function, Handle, Module, Statement};
 
 use super::operands::walk;
 use crate::error::Refusal;
@@ -24,7 +24,7 @@ struct Cost {
     local_bytes: u64,
 }
 
-/// Refuses a shader that is too large, or has an empty workgroup or a stage other than compute.
+/// Refuses a shader that is too large, or has an empty workgroup.
 /// Returns the names of its entry points with their workgroup sizes.
 pub(super) fn check(
     module: &Module,
@@ -48,9 +48,6 @@ pub(super) fn check(
         };
     let mut entries = Vec::new();
     for (index, entry) in module.entry_points.iter().enumerate() {
-        if entry.stage != ShaderStage::Compute {
-            return Err(Refusal::Shader(format!("`{}` is no compute entry point", entry.name)));
-        }
         let entry_info = info.get_entry_point(index);
         // Indexing yields the set of ways (read, write, ...) in which the variable is used.
         let used = |handle: Handle<naga::GlobalVariable>| !entry_info[handle].is_empty();

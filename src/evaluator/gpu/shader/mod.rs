@@ -13,19 +13,25 @@
 
 mod barriers;
 mod cost;
+mod describe;
 mod nesting;
 mod operands;
 mod portable;
 mod races;
 mod rewrite;
+mod source;
 #[cfg(test)]
 mod tests;
+mod tiles;
 
-use naga::valid::{Capabilities, ModuleInfo, ValidationFlags, Validator};
 use naga::{AddressSpace, ArraySize, Module, StorageAccess, TypeInner};
 
+pub(super) use self::describe::describe;
 pub(super) use self::nesting::check_nesting;
 pub(super) use self::races::RaceDetector;
+pub(super) use self::source::Features;
+use self::source::{Source, parse, validate};
+pub(super) use self::tiles::run_in_tiles;
 use super::limits;
 use crate::error::Refusal;
 
@@ -45,11 +51,20 @@ pub(super) struct PreparedShader {
 /// A variable that a buffer is bound to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Resource {
+    pub(super) name: String,
+    /// The line of its declaration.
+    pub(super) line: u32,
     pub(super) group: u32,
     pub(super) binding: u32,
     pub(super) access: Access,
     /// The minimum size of its buffer. A runtime-sized array needs one element.
     pub(super) bytes: u64,
+}
+
+impl std::fmt::Display for Resource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "`{}` in line {}", truncate_for_error(&self.name), self.line)
+    }
 }
 
 /// What a shader does with a buffer.
@@ -62,6 +77,8 @@ pub(super) enum Access {
 
 /// The bind group of the control buffer. Its binding is 0.
 pub(super) const CONTROL_GROUP: u32 = limits::MAX_BIND_GROUPS;
+/// The binding of the tile buffer in that group; see `tiles`.
+pub(super) const TILE_BINDING: u32 = 1;
 /// The length of the control buffer's header in 32-bit words. The race detector's *shadow memory*
 /// follows it, which records the last access to each scalar of the checked buffers.
 pub(super) const CONTROL_HEADER_WORDS: usize = 12;
@@ -78,35 +95,34 @@ pub(super) mod control_word {
     pub(crate) const SHADOW_OFFSETS: u32 = 4;
 }
 
-/// Checks and rewrites a shader. `has_subgroups` says whether the device has them, `portable`
+const USE_DEVICE_CLASS: &str = "give it the class `device`, as with `--class device`";
+
+/// Checks and rewrites a shader. `features` are those of the device, and `portable` says
 /// whether results must be equal on every device. Needs a stack of `limits::PARSER_STACK_BYTES`.
 pub(super) fn prepare(
     text: &str,
-    has_subgroups: bool,
+    features: Features,
     portable: bool,
 ) -> Result<PreparedShader, Refusal> {
-    check_nesting(text)?;
-    let mut module = parse(text)?;
-    if !module.overrides.is_empty() {
-        return Err(Refusal::Shader(
-            "`override` is not supported: use `const`, or a uniform".to_owned(),
-        ));
-    }
-    let info = validate(&module, has_subgroups)?;
+    let source = Source::read(text, features)?;
+    let resources = resources(&source)?;
+    let Source { text, mut module, info } = source;
     // Limits the inlined code size and the memory use, and returns the entry points.
     let entries = cost::check(&module, &info)?;
     // All invocations of a workgroup must reach each barrier together.
     barriers::check(&module)?;
-    let resources = resources(&module)?;
     if portable {
         portable::check(&module, &info).map_err(|why| {
-            Refusal::ClassNotProven(format!("this shader is not portable: {why}"))
+            Refusal::ClassNotProven(format!(
+                "this shader is not portable: {why}; {USE_DEVICE_CLASS}"
+            ))
         })?;
         // The race detector's runtime is WGSL source that is prepended to the text, so the text is
         // parsed again. The runtime declares the control buffer.
-        if let Some(new_text) = races::prepend_runtime(text, &module, &info)? {
+        if let Some(new_text) = races::prepend_runtime(&text, &module, &info)? {
             let mut new_module = parse(&new_text)?;
-            let new_info = validate(&new_module, has_subgroups)?;
+            new_module.entry_points.retain(|entry| entry.name != races::KEEPING_ENTRY);
+            let new_info = validate(&new_module, &new_text, features)?;
             let (control, race_detector) =
                 (races::control_buffer(&new_module), RaceDetector::new(&new_module, &new_info));
             rewrite::rewrite(&mut new_module, &new_info, control)?;
@@ -126,45 +142,15 @@ pub(super) fn prepare(
     Ok(PreparedShader { module, resources, entries, race_detector: None })
 }
 
-fn parse(text: &str) -> Result<Module, Refusal> {
-    naga::front::wgsl::parse_str(text).map_err(|error| {
-        let location = error
-            .location(text)
-            .map_or_else(String::new, |location| format!(" in line {}", location.line_number));
-        Refusal::Shader(truncate_for_error(&format!("{}{location}", error.message())))
-    })
-}
-
-fn validate(module: &Module, has_subgroups: bool) -> Result<ModuleInfo, Refusal> {
-    let capabilities = if has_subgroups {
-        Capabilities::SUBGROUP | Capabilities::SUBGROUP_BARRIER
-    } else {
-        Capabilities::empty()
-    };
-    let mut validator = Validator::new(ValidationFlags::all(), capabilities);
-    if has_subgroups {
-        validator.subgroup_stages(naga::valid::ShaderStages::COMPUTE);
-        validator.subgroup_operations(naga::valid::SubgroupOperationSet::all());
-    }
-    validator.validate(module).map_err(|error| {
-        let mut text = error.to_string();
-        let mut source = std::error::Error::source(error.as_inner());
-        while let Some(error) = source {
-            text = format!("{text}: {error}");
-            source = error.source();
-        }
-        Refusal::Shader(truncate_for_error(&text))
-    })
-}
-
 /// The variables of a shader that buffers are bound to.
-fn resources(module: &Module) -> Result<Vec<Resource>, Refusal> {
+fn resources(source: &Source) -> Result<Vec<Resource>, Refusal> {
+    let module = &source.module;
     let mut layouter = naga::proc::Layouter::default();
     layouter
         .update(module.to_ctx())
         .map_err(|error| Refusal::Shader(truncate_for_error(&error.to_string())))?;
     let mut resources = Vec::new();
-    for (_, variable) in module.global_variables.iter() {
+    for (handle, variable) in module.global_variables.iter() {
         let Some(location) = variable.binding else { continue };
         let name = || {
             variable
@@ -172,14 +158,16 @@ fn resources(module: &Module) -> Result<Vec<Resource>, Refusal> {
                 .clone()
                 .unwrap_or_else(|| format!("{}.{}", location.group, location.binding))
         };
-        let refuse = |why: &str| Refusal::Binding { name: name(), why: why.to_owned() };
+        let line = source.line(module.global_variables.get_span(handle));
+        let refuse =
+            |why: &str| Refusal::Binding { name: name(), why: format!("{why} (line {line})") };
         let access = match variable.space {
             AddressSpace::Uniform => Access::Uniform,
             AddressSpace::Storage { access } if access == StorageAccess::LOAD => Access::Read,
             AddressSpace::Storage { .. } => Access::ReadWrite,
             _ => {
                 return Err(refuse(
-                    "only storage and uniform buffers can be bound, no textures and no samplers",
+                    "textures and samplers cannot be bound: use a storage or uniform buffer",
                 ));
             }
         };
@@ -195,6 +183,8 @@ fn resources(module: &Module) -> Result<Vec<Resource>, Refusal> {
             _ => 0,
         };
         resources.push(Resource {
+            name: name(),
+            line,
             group: location.group,
             binding: location.binding,
             access,

@@ -188,6 +188,9 @@ pub(super) fn prepend_runtime(
     Ok(Some(format!("{runtime}\n{}", strip_directives(text)?)))
 }
 
+/// The entry point of the runtime, which is removed after parsing.
+pub(super) const KEEPING_ENTRY: &str = "evalmesh_keep";
+
 /// Strips the leading directives (`enable`, `requires`, `diagnostic`) of a valid shader. WGSL
 /// allows none after the runtime's declarations, and a portable shader does not depend on them.
 fn strip_directives(mut text: &str) -> Result<&str, Refusal> {

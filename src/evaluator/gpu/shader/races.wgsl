@@ -129,3 +129,14 @@ fn evalmesh_record_storage_access_between_barriers(
         }
     }
 }
+
+// Never runs. It keeps the functions above when unused code is dropped with a shader's other
+// stages.
+@compute @workgroup_size(1) fn evalmesh_keep() {
+    evalmesh_begin(vec3u(), vec3u(), 0u);
+    evalmesh_pass_workgroup_barrier();
+    evalmesh_pass_storage_barrier();
+    evalmesh_record_workgroup_access(0u, 0u, 0u, false);
+    evalmesh_record_storage_access(0u, 0u, 0u, false);
+    evalmesh_record_storage_access_between_barriers(0u, 0u, 0u, false);
+}

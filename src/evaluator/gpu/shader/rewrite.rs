@@ -6,7 +6,7 @@
 //! - Shift amounts are masked: for 32 bits, `x << n` becomes `x << (n & 31)`.
 //! - Every loop iteration costs one *step*. Each invocation reads its budget of steps from the
 //!   *control buffer*, an extra binding that the host fills. A loop that finds the budget exhausted
-//!   sets a flag in that buffer and breaks. The host then discards the outputs.
+//!   breaks and sets a flag in that buffer. The host then discards the outputs.
 //!
 //! naga keeps a function's expressions in an arena, and evaluates a contiguous range of them at
 //! each `Emit` statement. So the arena is rebuilt in order, with helper expressions (such as the
@@ -71,7 +71,7 @@ pub(super) fn rewrite(
 struct AddedGlobals {
     /// The control buffer: the steps allowed, and whether an invocation needed more.
     control: Handle<GlobalVariable>,
-    /// Steps that this invocation has left.
+    /// Steps that this invocation has left, plus one. Zero once it has needed more.
     steps_left: Handle<GlobalVariable>,
 }
 
@@ -118,6 +118,8 @@ struct Rewriter<'a> {
     replacements: Vec<Replacement>,
     /// The literals that may be needed, by value.
     literals: BTreeMap<u32, ExprHandle>,
+    /// The last index of each runtime-sized array, by the old expression that points to it.
+    last_indices: BTreeMap<ExprHandle, ExprHandle>,
     /// The first helper that was appended for the expression being rewritten.
     first_helper: Option<ExprHandle>,
     /// The index of each new `Access` expression that was clamped.
@@ -178,12 +180,14 @@ impl<'a> Rewriter<'a> {
             new,
             replacements: Vec::new(),
             literals: BTreeMap::new(),
+            last_indices: BTreeMap::new(),
             first_helper: None,
             clamped: BTreeMap::new(),
             control,
             steps_left,
         };
         this.add_literals();
+        let lengths = this.add_last_indices()?;
         for (handle, expression) in old.iter() {
             let replacement = this.rewrite_expression(handle, expression)?;
             this.replacements.push(replacement);
@@ -195,8 +199,9 @@ impl<'a> Rewriter<'a> {
             variable.init = variable.init.map(|init| this.new_handle(init));
         }
         this.rewrite_block(&mut rewritten.body)?;
+        rewritten.body.splice(0..0, lengths);
         if kind == FunctionKind::EntryPoint {
-            let start = this.init_step_counter();
+            let start = this.init_step_counter()?;
             rewritten.body.splice(0..0, start);
         }
         rewritten.expressions = this.new;
@@ -235,6 +240,37 @@ impl<'a> Rewriter<'a> {
         }
     }
 
+    /// The statements that compute `last_indices` at the start of the function. Drivers do not move
+    /// `arrayLength` out of a loop.
+    fn add_last_indices(&mut self) -> Result<Block, Refusal> {
+        let mut statements = Vec::new();
+        let mut by_variable = BTreeMap::new();
+        for (handle, expression) in self.old.iter() {
+            // `arrayLength` works on a variable, or on a member of one.
+            let (root, member) = match *expression {
+                Expression::AccessIndex { base, index } => (base, Some(index)),
+                _ => (handle, None),
+            };
+            let Expression::GlobalVariable(variable) = self.old[root] else { continue };
+            if !matches!(self.length(handle), Length::Dynamic) {
+                continue;
+            }
+            if let Some(last) = by_variable.get(&variable) {
+                self.last_indices.insert(handle, *last);
+                continue;
+            }
+            let base = self.append(Expression::GlobalVariable(variable));
+            let member = member.map(|index| self.append(Expression::AccessIndex { base, index }));
+            let length = self.append(Expression::ArrayLength(member.unwrap_or(base)));
+            let last = self.with_literal(length, BinaryOperator::Subtract, 1)?;
+            statements
+                .push(Statement::Emit(Range::new_from_bounds(member.unwrap_or(length), last)));
+            by_variable.insert(variable, last);
+            self.last_indices.insert(handle, last);
+        }
+        Ok(Block::from_vec(statements))
+    }
+
     /// Copies an expression to the new arena, clamping its index or masking its shift amount.
     fn rewrite_expression(
         &mut self,
@@ -251,11 +287,11 @@ impl<'a> Rewriter<'a> {
         // also takes `expression` apart.
         let mut indices = None;
         match &mut copy {
-            Expression::Access { base, index } => {
+            Expression::Access { index, .. } => {
                 let Expression::Access { base: old_base, index: old_index } = expression else {
                     return Err(internal_error());
                 };
-                indices = self.clamp(*old_base, *base, Some(*old_index), *index)?;
+                indices = self.clamp(*old_base, Some(*old_index), *index)?;
                 if let Some(ClampedIndex { clamped, .. }) = indices {
                     *index = clamped;
                 }
@@ -268,7 +304,7 @@ impl<'a> Rewriter<'a> {
                 let (base, old_base) = (*base, *old_base);
                 if matches!(self.length(old_base), Length::Dynamic) {
                     let index = self.literal(*index)?;
-                    indices = self.clamp(old_base, base, None, index)?;
+                    indices = self.clamp(old_base, None, index)?;
                     let index = indices.ok_or_else(internal_error)?.clamped;
                     copy = Expression::Access { base, index };
                 }
@@ -302,15 +338,14 @@ impl<'a> Rewriter<'a> {
         Ok(Replacement { emit_start: self.first_helper.unwrap_or(new_handle), handle: new_handle })
     }
 
-    /// Appends the helpers that clamp `index` to the last element of `base`. Returns `None` if no
-    /// clamping is needed.
+    /// Appends the helpers that clamp `index` to the last element of `old_base`. Returns `None` if
+    /// no clamping is needed.
     ///
-    /// The `old_` handles are the same expressions in the old arena, for which types are known.
+    /// The `old_` handles are expressions in the old arena, for which types are known.
     /// `old_index` is `None` if the index was the constant of an `AccessIndex`.
     fn clamp(
         &mut self,
         old_base: ExprHandle,
-        base: ExprHandle,
         old_index: Option<ExprHandle>,
         index: ExprHandle,
     ) -> Result<Option<ClampedIndex>, Refusal> {
@@ -329,21 +364,10 @@ impl<'a> Rewriter<'a> {
                 }
                 self.literal(length.saturating_sub(1))?
             }
-            Length::Dynamic => {
-                if !self.supports_array_length(old_base) {
-                    return Err(Refusal::Shader(
-                        "passing an array of dynamic length to a function is not supported"
-                            .to_owned(),
-                    ));
-                }
-                let length = self.append(Expression::ArrayLength(base));
-                let one = self.literal(1)?;
-                self.append(Expression::Binary {
-                    op: BinaryOperator::Subtract,
-                    left: length,
-                    right: one,
-                })
-            }
+            Length::Dynamic => *self.last_indices.get(&old_base).ok_or_else(|| {
+                let why = "passing an array of dynamic length to a function is not supported";
+                Refusal::Shader(why.to_owned())
+            })?,
             Length::NotIndexable => return Ok(None),
         };
         let is_signed = old_index.is_some_and(|handle| {
@@ -391,17 +415,6 @@ impl<'a> Rewriter<'a> {
             Statement::Emit(Range::new_from_bounds(first, condition)),
             Statement::If { condition, accept, reject: Block::new() },
         ])))
-    }
-
-    /// Whether `arrayLength` works on this pointer: it points to a variable, or to a member of one.
-    fn supports_array_length(&self, handle: ExprHandle) -> bool {
-        match &self.old[handle] {
-            Expression::GlobalVariable(_) => true,
-            Expression::AccessIndex { base, .. } => {
-                matches!(self.old[*base], Expression::GlobalVariable(_))
-            }
-            _ => false,
-        }
     }
 
     /// The length of an old expression's value, or of its target if it is a pointer.
@@ -463,6 +476,10 @@ impl<'a> Rewriter<'a> {
                     self.rewrite_block(continuing)?;
                     let prologue = self.charge_step()?;
                     body.splice(0..0, prologue);
+                    // Software drivers pay for a store in a loop even if its branch is not taken.
+                    let mut flagged = self.flag_exhaustion()?;
+                    flagged.insert(0, std::mem::replace(statement, Statement::Break));
+                    *statement = Statement::Block(Block::from_vec(flagged));
                 }
                 _ => {}
             }
@@ -470,51 +487,57 @@ impl<'a> Rewriter<'a> {
         Ok(())
     }
 
-    /// The prologue of an entry point: `steps_left = control[MAX_STEPS];`.
-    fn init_step_counter(&mut self) -> Block {
-        let allowed = self
+    /// The prologue of an entry point: `steps_left = control[MAX_STEPS] + 1;`.
+    fn init_step_counter(&mut self) -> Result<Block, Refusal> {
+        let pointer = self
             .append(Expression::AccessIndex { base: self.control, index: control_word::MAX_STEPS });
-        let value = self.append(Expression::Load { pointer: allowed });
-        Block::from_vec(vec![
-            Statement::Emit(Range::new_from_bounds(allowed, value)),
+        let allowed = self.append(Expression::Load { pointer });
+        let value = self.with_literal(allowed, BinaryOperator::Add, 1)?;
+        Ok(Block::from_vec(vec![
+            Statement::Emit(Range::new_from_bounds(pointer, value)),
             Statement::Store { pointer: self.steps_left, value },
-        ])
+        ]))
     }
 
     /// The prologue of a loop body:
-    /// `if steps_left == 0 { control[OUT_OF_STEPS] = 1; break; } steps_left -= 1;`.
+    /// `steps_left = max(steps_left, 1) - 1; if steps_left == 0 { break; }`.
     fn charge_step(&mut self) -> Result<Block, Refusal> {
-        let (zero, one) = (self.literal(0)?, self.literal(1)?);
-        let remaining = self.append(Expression::Load { pointer: self.steps_left });
-        let exhausted = self.append(Expression::Binary {
-            op: BinaryOperator::Equal,
-            left: remaining,
-            right: zero,
-        });
-        let flag = self.append(Expression::AccessIndex {
-            base: self.control,
-            index: control_word::OUT_OF_STEPS,
-        });
-        let decremented = self.append(Expression::Binary {
-            op: BinaryOperator::Subtract,
-            left: remaining,
-            right: one,
-        });
-        let flag_and_break = vec![
-            Statement::Emit(Range::new_from_bounds(flag, flag)),
-            Statement::Store { pointer: flag, value: one },
-            Statement::Break,
-        ];
+        let arg = self.append(Expression::Load { pointer: self.steps_left });
+        let arg1 = Some(self.literal(1)?);
+        let max = Expression::Math { fun: MathFunction::Max, arg, arg1, arg2: None, arg3: None };
+        let positive = self.append(max);
+        let value = self.with_literal(positive, BinaryOperator::Subtract, 1)?;
+        let condition = self.with_literal(value, BinaryOperator::Equal, 0)?;
+        let accept = Block::from_vec(vec![Statement::Break]);
         Ok(Block::from_vec(vec![
-            Statement::Emit(Range::new_from_bounds(remaining, exhausted)),
-            Statement::If {
-                condition: exhausted,
-                accept: Block::from_vec(flag_and_break),
-                reject: Block::new(),
-            },
-            Statement::Emit(Range::new_from_bounds(decremented, decremented)),
-            Statement::Store { pointer: self.steps_left, value: decremented },
+            Statement::Emit(Range::new_from_bounds(arg, condition)),
+            Statement::Store { pointer: self.steps_left, value },
+            Statement::If { condition, accept, reject: Block::new() },
         ]))
+    }
+
+    /// What follows every loop: `if steps_left == 0 { control[OUT_OF_STEPS] = 1; }`.
+    fn flag_exhaustion(&mut self) -> Result<Vec<Statement>, Refusal> {
+        let index = control_word::OUT_OF_STEPS;
+        let pointer = self.append(Expression::AccessIndex { base: self.control, index });
+        let left = self.append(Expression::Load { pointer: self.steps_left });
+        let condition = self.with_literal(left, BinaryOperator::Equal, 0)?;
+        let accept = Block::from_vec(vec![Statement::Store { pointer, value: self.literal(1)? }]);
+        Ok(vec![
+            Statement::Emit(Range::new_from_bounds(pointer, condition)),
+            Statement::If { condition, accept, reject: Block::new() },
+        ])
+    }
+
+    /// Appends `left op right`.
+    fn with_literal(
+        &mut self,
+        left: ExprHandle,
+        op: BinaryOperator,
+        right: u32,
+    ) -> Result<ExprHandle, Refusal> {
+        let right = self.literal(right)?;
+        Ok(self.append(Expression::Binary { op, left, right }))
     }
 
     /// Appends a helper expression to the new arena.

@@ -14,8 +14,9 @@ const HEAD: &str = "@group(0) @binding(0) var<storage, read> a: array<u32>;
 fn portable(text: &str) -> Result<(), String> {
     for portable in [false, true] {
         match with_large_stack(text.to_owned(), portable) {
-            Ok(prepared) => {
-                if let Err(refusal) = validate(&prepared.module, true) {
+            Ok(mut prepared) => {
+                run_in_tiles(&mut prepared.module);
+                if let Err(refusal) = validate(&prepared.module, text, Features::ALL) {
                     panic!("the rewriting of this is not valid: {refusal}\n{text}");
                 }
             }
@@ -33,7 +34,7 @@ fn on_a_large_stack(text: String) -> Result<PreparedShader, Refusal> {
 fn with_large_stack(text: String, portable: bool) -> Result<PreparedShader, Refusal> {
     let thread = std::thread::Builder::new()
         .stack_size(limits::PARSER_STACK_BYTES)
-        .spawn(move || prepare(&text, true, portable));
+        .spawn(move || prepare(&text, Features::ALL, portable));
     thread.expect("a thread").join().expect("it does not panic")
 }
 
@@ -158,7 +159,10 @@ fn hostile_shaders_are_refused_within_two_seconds() {
             "@vertex fn main() -> @builtin(position) vec4f { return vec4f(); }".to_owned(),
             "no compute",
         ),
-        ("override n: u32 = 4; @compute @workgroup_size(n) fn main() {}".to_owned(), "override"),
+        (
+            "override n: u32; @compute @workgroup_size(n) fn main() {}".to_owned(),
+            "`override n` in line 1",
+        ),
         (
             "@group(0) @binding(0) var t: texture_2d<f32>; \
          @compute @workgroup_size(1) fn main() { _ = textureLoad(t, vec2u(), 0); }"
@@ -171,6 +175,9 @@ fn hostile_shaders_are_refused_within_two_seconds() {
                 .to_owned(),
             "groups",
         ),
+        ("enable subgroups;".to_owned() + &main(""), "line 1; leave that line out"),
+        (main("") + "\nvar<private> x: f64;", "use `f32`"),
+        (main("") + "\nfn g(p: ptr<storage, u32>) {}", "line 2; pass an index"),
         ("fn main() {".to_owned(), ""),
         ("\u{0}".to_owned(), ""),
         (main("b[0] = 1 / 0;"), ""),
@@ -218,7 +225,7 @@ fn every_loop_counts_and_every_index_is_clamped() {
 fn naga_accepts(text: &str) -> bool {
     let module = naga::front::wgsl::parse_str(text)
         .unwrap_or_else(|error| panic!("{}: {text}", error.message()));
-    validate(&module, true).is_ok()
+    validate(&module, "", Features::ALL).is_ok()
 }
 
 #[test]

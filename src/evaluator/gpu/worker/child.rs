@@ -18,6 +18,7 @@ use super::protocol::{
 };
 use crate::evaluator::gpu::device::{Device, DeviceError, Task, adapters};
 use crate::evaluator::gpu::limits::PARSER_STACK_BYTES;
+use crate::evaluator::gpu::shader::describe;
 
 // Exit codes, as in `sysexits.h`.
 const EXIT_OK: i32 = 0;
@@ -116,6 +117,7 @@ fn execute(command: &Command, device: &mut Option<Device>) -> io::Result<Respons
         }
         // Runs the self-tests on the open GPU.
         Command::Test => Response::Tested(Box::new(device.as_mut().ok_or_else(no_device)?.test())),
+        Command::Describe(shader) => Response::Described(describe(shader)),
         Command::Run { .. } | Command::Compile { .. } => {
             return Err(io::ErrorKind::InvalidInput.into());
         }

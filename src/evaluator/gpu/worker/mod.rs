@@ -172,6 +172,32 @@ impl Worker {
         }
     }
 
+    /// Has a new worker derive the interface of a shader, since the parser may crash or hang.
+    #[cfg(feature = "cli")]
+    pub(super) fn describe(shader: &str) -> Result<super::interface::Interface, EvalError> {
+        use super::limits::{GpuLimits, MAX_SHADER_BYTES};
+
+        super::program::check_limit("bytes of the shader", shader.len(), MAX_SHADER_BYTES)?;
+        let limits = GpuLimits::default();
+        let config = WorkerConfig {
+            exe: None,
+            env: Vec::new(),
+            process_memory: limits.process_memory,
+            start_timeout: limits.start,
+            pid_dir: None,
+            // It loads no driver, and the shader does not run.
+            sandboxed: false,
+            cache_dir: None,
+        };
+        let command = Command::Describe(shader.to_owned());
+        let error = match Self::start(&config)?.call(&command, &[], 0, config.start_deadline()) {
+            Ok((Response::Described(interface), _)) => return Ok(interface?),
+            Ok(_) => unexpected_response(),
+            Err(error) => error,
+        };
+        Err(EvalError::Failed(format!("the shader cannot be parsed: {error}")))
+    }
+
     /// Lists the adapters that drivers show to this worker.
     pub(super) fn list_adapters(
         &mut self,

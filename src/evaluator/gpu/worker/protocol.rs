@@ -18,13 +18,15 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::error::Refusal;
 use crate::evaluator::gpu::device::DeviceError;
+use crate::evaluator::gpu::interface::Interface;
 use crate::evaluator::gpu::limits::MAX_HEADER_BYTES;
 use crate::evaluator::gpu::report::{AdapterFacts, DeviceReport};
 
 /// The crate's version and the protocol's revision. A node rejects a worker with another value.
 pub(super) const PROTOCOL_VERSION: &str =
-    concat!("evalmesh ", env!("CARGO_PKG_VERSION"), " gpu worker 7");
+    concat!("evalmesh ", env!("CARGO_PKG_VERSION"), " gpu worker 8");
 
 /// What a node tells a worker to do.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,6 +45,8 @@ pub(in crate::evaluator::gpu) enum Command {
     /// Compile a program for later runs. The payloads are the program and, if there is any, what
     /// the driver has compiled for it before.
     Compile { portable: bool },
+    /// Derive the interface of this shader. No device needs to be open.
+    Describe(String),
 }
 
 /// A message from the worker.
@@ -60,6 +64,8 @@ pub(super) enum Response {
     Ran(Result<Duration, DeviceError>),
     /// The payload is the driver's data for the program, if it gives any.
     Compiled(Result<(), DeviceError>),
+    /// The interface of the shader.
+    Described(Result<Interface, Refusal>),
 }
 
 /// The `payloads` argument of `send` for a message without any. A bare `&[]` would leave the

@@ -30,6 +30,8 @@ const ADDED: &[(&str, u8)] = &[
     ("Response::Trust", 14),
     ("Call::Delay", 14),
     ("Response::Delay", 14),
+    ("Call::DeviceClass", 14),
+    ("Response::DeviceClass", 14),
     ("ToNode::EvalOnTerms", TERMS_VERSION),
 ];
 

@@ -1,0 +1,161 @@
+/** Runs WGSL compute shaders on typed arrays. The node checks them against the shader. */
+
+import { readFileSync } from "node:fs";
+import { types } from "node:util";
+
+import { EvalmeshError } from "./errors.js";
+import { bytesOf } from "./events.js";
+import { events } from "./programs.js";
+
+/** A `Uint16Array` holds the bits of `f16` numbers. */
+export type Numbers = Float32Array | Uint32Array | Int32Array | Uint16Array;
+
+/** Numbers in row-major order. */
+export interface GpuArray {
+  data: Numbers;
+  shape: readonly number[];
+  /** Needed only to say `float16` for a `Uint16Array`. */
+  dtype?: string;
+}
+
+/** Plain numbers take the type of their variable, if they fit it. An object is a structure. */
+export type GpuValue = number | readonly number[] | Numbers | GpuArray | GpuInputs;
+
+/** By the names of the shader's variables. */
+export interface GpuInputs {
+  [name: string]: GpuValue;
+}
+
+/** Lengths, or the name of a variable with as many elements. */
+export type Shape = number | readonly number[] | string;
+
+export interface GpuOptions {
+  /** By default the only entry point, or else `main`. */
+  entry?: string;
+  /** The invocations in x, y and z. By default one for each output element; the last axis is x. */
+  grid?: Shape;
+  /** Instead of `grid`: the workgroups in x, y and z. */
+  groups?: number | readonly number[];
+  /** `portable`, `device` or the name of a class. By default `portable` if the shader is. */
+  deviceClass?: string;
+  /** In seconds. */
+  timeout?: number;
+  /** Where a miss is computed: `anywhere`, `here`, `home`, or the name or id of a member. */
+  on?: string;
+}
+
+export interface GpuResult {
+  /** The variables that the shader can write. A member is named as in `bodies.mass`. */
+  arrays: Record<string, Required<GpuArray>>;
+  origin: string;
+  id: string;
+}
+
+const TYPES = {
+  float32: Float32Array,
+  uint32: Uint32Array,
+  int32: Int32Array,
+  float16: Uint16Array,
+};
+
+interface End {
+  outputs: { name: string; dtype: keyof typeof TYPES; shape: number[]; data: unknown }[];
+  origin: string;
+  id: string;
+}
+
+/**
+ * Runs a shader, given as WGSL text or as a path, unless its outputs are cached. `inputs` are never
+ * changed. `outputs` has the shapes of the variables that start as zeros.
+ */
+export async function gpu(
+  shader: string,
+  inputs: GpuInputs = {},
+  outputs: Record<string, Shape> = {},
+  options: GpuOptions = {},
+): Promise<GpuResult> {
+  return send(requestOf(shader, outputs, options), inputs);
+}
+
+/**
+ * As `gpu` for each of `inputs`, on the GPUs of the fleet, `jobs` at a time. Yields the results in
+ * order, with an error in the place of an input that has none.
+ */
+export async function* gpuMap(
+  shader: string,
+  inputs: Iterable<GpuInputs> | AsyncIterable<GpuInputs>,
+  outputs: Record<string, Shape> = {},
+  { jobs = 8, on = "anywhere", ...options }: GpuOptions & { jobs?: number } = {},
+): AsyncGenerator<GpuResult | EvalmeshError, void> {
+  const request = requestOf(shader, outputs, { ...options, on });
+  const asValue = (error: unknown) =>
+    error instanceof EvalmeshError ? error : new EvalmeshError("invalid", String(error));
+  const open = [];
+  for await (const input of inputs) {
+    open.push(send(request, input).catch(asValue));
+    if (open.length >= jobs) yield* await Promise.all(open.splice(0, 1));
+  }
+  for (const result of open) yield await result;
+}
+
+function requestOf(
+  shader: string,
+  outputs: Record<string, Shape>,
+  { grid, groups, deviceClass, ...options }: GpuOptions,
+): object {
+  const lengths = (shape?: Shape) => (typeof shape === "number" ? [shape] : shape);
+  return {
+    ...options,
+    // Every shader has a function.
+    shader: shader.includes("{") ? shader : readFileSync(shader),
+    outputs: Object.fromEntries(Object.entries(outputs).map(([name, it]) => [name, lengths(it)])),
+    grid: lengths(grid),
+    groups: lengths(groups),
+    class: deviceClass,
+  };
+}
+
+async function send(request: object, given: GpuInputs): Promise<GpuResult> {
+  const inputs = Object.fromEntries(Object.entries(given).flatMap((it) => encode(...it)));
+  let end: unknown;
+  for await (const { data } of events("/v1/gpu", { ...request, inputs })) end = data;
+  const { outputs, origin, id } = end as End;
+  const arrays: GpuResult["arrays"] = {};
+  for (const { name, dtype, shape, data } of outputs) {
+    const bytes = bytesOf(data);
+    // A short `Buffer` is part of a pool.
+    const { buffer } = bytes.length === bytes.buffer.byteLength ? bytes : new Uint8Array(bytes);
+    arrays[name] = { data: new TYPES[dtype](buffer as ArrayBuffer), shape, dtype };
+  }
+  return { arrays, origin, id };
+}
+
+/** The array of a value, or those of its members, with their names. */
+function encode(name: string, value: unknown): [string, object][] {
+  const invalid = (why: string) => new EvalmeshError("invalid", `\`${name}\` ${why}`);
+  const array = (dtype: string, shape: unknown, view: ArrayBufferView): [string, object][] => {
+    const data = new Uint8Array(view.buffer, view.byteOffset, view.byteLength);
+    return [[name, { dtype, shape, data }]];
+  };
+  if (typeof value === "number") return array("number", [], Float64Array.of(value));
+  if (types.isTypedArray(value)) return array(dtypeOf(value), [value.length], value);
+  if (Array.isArray(value) && Array.from(value).every((it) => typeof it === "number")) {
+    return array("number", [value.length], Float64Array.from(value as number[]));
+  }
+  if (typeof value !== "object" || value === null || Symbol.iterator in value) {
+    throw invalid("must be a number, a flat list, a typed array, { data, shape } or a structure");
+  }
+  const { data, shape, dtype, ...rest } = value as Record<string, unknown>;
+  // Views of other libraries also have strides, which must not be ignored.
+  if (!types.isTypedArray(data) || !Array.isArray(shape) || Object.keys(rest).length > 0) {
+    return Object.entries(value).flatMap(([member, it]) => encode(`${name}.${member}`, it));
+  }
+  if (dtype === "float16" && types.isUint16Array(data)) return array(dtype, shape, data);
+  if (dtype !== undefined && dtype !== dtypeOf(data)) throw invalid("is not of its `dtype`");
+  return array(dtypeOf(data), shape, data);
+}
+
+/** `float32` for a `Float32Array`. */
+function dtypeOf(array: NodeJS.TypedArray): string {
+  return array[Symbol.toStringTag].replace(/Big|Clamped|Array/g, "").toLowerCase();
+}

@@ -1,0 +1,236 @@
+"""Shaders on arrays, from Python and from the command line, compared with numpy."""
+
+import asyncio
+import io
+import os
+import re
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+from PIL import Image
+from support import PROGRAM, evalmesh_command
+
+import evalmesh
+
+ROOT = Path(__file__).parents[3]
+DRIVERS = ROOT / "target/drivers"
+ID = "@builtin(global_invocation_id) id: vec3u"
+MATRIX = np.arange(24, dtype=np.float32).reshape(2, 3, 4)
+LAYOUTS = [MATRIX, np.asfortranarray(MATRIX), MATRIX.astype(">f4"), MATRIX[::-1, :, ::2]]
+
+pytestmark = pytest.mark.skipif(
+    not DRIVERS.exists() and not os.environ.get("EVALMESH_NO_SKIP"), reason="run tests/drivers.sh"
+)
+
+
+def shader(x="array<f32>", y="array<f32>", body="y[id.x] = x[id.x] * 2;", more="", size="8"):
+    return f"""enable f16;
+        @group(0) @binding(0) var<storage, read> x: {x};
+        @group(0) @binding(1) var<storage, read_write> y: {y};
+        @compute @workgroup_size({size}) fn main({ID}) {{ {body} }}
+        {more}"""
+
+
+def start_with_gpu(data, driver):
+    settings = {"DATA": data, "GPU": "true", "LISTEN": "127.0.0.1:0", "MDNS": "false"}
+    env = {f"EVALMESH_{name}": value for name, value in settings.items()}
+    env |= {"VK_DRIVER_FILES": f"{DRIVERS}/{driver}.json", "LD_LIBRARY_PATH": f"{DRIVERS}/lib"}
+    for command in ("api", "devices"):
+        subprocess.run([PROGRAM, command], env=env, capture_output=True, check=True)
+
+
+@pytest.fixture(scope="module")
+def _server(tmp_path_factory):
+    data = str(tmp_path_factory.mktemp("gpu"))
+    start_with_gpu(data, "lavapipe")
+    yield data
+    evalmesh_command("stop", "--data", data)
+
+
+@pytest.fixture(autouse=True)
+def _gpu(_clean, _server, monkeypatch):
+    monkeypatch.setenv("EVALMESH_DATA", _server)
+
+
+def same(found, expected):
+    np.testing.assert_array_equal(found, expected, strict=True)
+
+
+def command(line, stdin=b"", status=0):
+    done = subprocess.run([PROGRAM, *line.split()], input=stdin, capture_output=True, check=False)
+    assert done.returncode == status, done.stderr
+    return done.stderr.decode() if status else done.stdout
+
+
+def test_the_layout_of_an_array_changes_neither_the_result_nor_its_id():
+    results = [evalmesh.gpu(shader(), {"x": x}, {"y": "x"}) for x in LAYOUTS]
+    for x, result in zip(LAYOUTS, results, strict=True):
+        same(result["y"], x * 2)
+        assert result["y"].flags.writeable
+    assert results[0].id == results[1].id == results[2].id != results[3].id
+
+
+def test_the_python_of_the_guide_runs(capsys):
+    guide = (ROOT / "docs/guides/gpu.md").read_text()
+    Path("double.wgsl").write_text(re.search("file:double.wgsl\n(.*?)```", guide, re.DOTALL)[1])
+    Path("guide.py").write_text(re.search("```python\n(.*?)```", guide, re.DOTALL)[1])
+    runpy.run_path("guide.py")
+    assert "[ 6,  8, 10]" in capsys.readouterr().out
+
+
+def test_structures_matrices_and_halves_are_padded_as_the_shader_expects():
+    types = """struct Body { mass: f16, at: vec3f, tag: i32 }
+        struct World { count: u32, bodies: array<Body> }
+        struct Move { add: i32, turn: mat3x3f, by: f16 }"""
+    body = """let it = y.bodies[id.x];
+        y.bodies[id.x] = Body(it.mass * x.by, x.turn * it.at, it.tag + x.add + i32(y.count));"""
+    bodies = np.zeros(11, [("tag", ">i4"), ("at", "f4", 3), ("mass", "f2")])
+    bodies["tag"] = bodies["mass"] = range(11)
+    bodies["at"] = np.arange(33).reshape(11, 3)
+    turn = np.arange(9, dtype=np.float32).reshape(3, 3)
+    inputs = {"x": {"add": -7, "turn": turn, "by": 0.5}, "y": {"count": 2, "bodies": bodies}}
+    text = shader("Move", "World", body, types).replace("storage, read>", "uniform>")
+    result = evalmesh.gpu(text, inputs)
+    same(result["y.bodies.at"], bodies["at"] @ turn)
+    same(result["y.bodies.mass"], bodies["mass"] / 2)
+    same(result["y.bodies.tag"], bodies["tag"] - 5)
+    same(result["y.count"], np.uint32(2))
+
+
+def test_core_wgsl_runs():
+    halves = np.float16([1.5, -3, 100])
+    same(evalmesh.gpu(shader("array<f16>", "array<f16>"), {"x": halves}, {"y": 3})["y"], halves * 2)
+    packed = shader("array<u32>", "array<vec2f>", "y[id.x] = unpack2x16float(x[id.x]);")
+    result = evalmesh.gpu(packed, {"x": halves[:2].view(np.uint32)}, {"y": "x"})
+    same(result["y"], np.float32([[1.5, -3]]))
+    others = """@id(3) override side = 4; override by: i32 = side + 1; const GREY: f32 = 0.5;
+        @group(0) @binding(0) var picture: texture_2d<f32>;
+        @fragment fn paint() -> @location(0) vec4f {
+            return textureLoad(picture, vec2u(), 0) * dpdx(GREY);
+        }"""
+    text = shader("array<i32>", "array<i32>", "y[id.x] = x[id.x] * by;", others, "side")
+    result = evalmesh.gpu(text, {"x": range(9)}, {"y": 9}, device_class="portable")
+    same(result["y"], np.arange(9, dtype=np.int32) * 5)
+
+
+@pytest.mark.parametrize("shape", [(1, 2, 131_074), (1, 65_537, 2), (65_537, 1, 2)])
+def test_a_dispatch_beyond_65535_workgroups_has_the_builtins_of_a_whole_one(shape):
+    text = f"""@group(0) @binding(0) var<storage, read_write> y: array<array<vec4u, 2>>;
+        struct Ids {{ {ID}, @builtin(local_invocation_index) local: u32 }}
+        @compute @workgroup_size(2)
+        fn main(it: Ids, @builtin(workgroup_id) group: vec3u, @builtin(num_workgroups) n: vec3u) {{
+            let at = (it.id.z * n.y + it.id.y) * n.x * 2 + it.id.x;
+            y[at] = array(vec4(group, it.local), vec4(n, 0));
+        }}"""
+    found = evalmesh.gpu(text, outputs={"y": (*shape, 2, 4)})["y"]
+    z, y, x = np.indices(shape, np.uint32)
+    same(found[..., 0, :], np.stack([x // 2, y, z, x % 2], -1))
+    assert (found[..., 1, :] == [shape[2] // 2, shape[1], shape[0], 0]).all()
+
+
+def test_a_race_between_the_parts_of_a_large_dispatch_is_found():
+    text = shader("u32", "u32", "if (id.x % 65535 == 0) { y = id.x + x; }", size="1")
+    assert evalmesh.gpu(text, {"x": 7}, grid=65_535)["y"] == 7
+    with pytest.raises(evalmesh.Error, match="race"):
+        evalmesh.gpu(text, {"x": 7}, grid=65_536)
+
+
+@pytest.mark.parametrize(
+    ("inputs", "outputs", "message"),
+    [
+        ({"x": np.zeros(3)}, {"y": 3}, "`x`: it is float64.*float32.*line 2"),
+        ({"z": MATRIX}, {"y": 3}, "`z`: .* has `x` in line 2, `y` in line 3"),
+        ({"x": MATRIX}, {}, "`y`: .*shape.*line 3"),
+        ({"x": MATRIX}, {"y": (2**40, 2**40)}, "`y`: it has more than"),
+        ({"x": np.ma.masked_less(MATRIX, 1)}, {"y": 3}, "`x` has masked"),
+    ],
+)
+def test_a_mistake_is_named(inputs, outputs, message):
+    with pytest.raises(evalmesh.Error, match=message) as raised:
+        evalmesh.gpu(shader(), inputs, outputs)
+    assert raised.value.kind == "invalid"
+
+
+def test_an_async_map_keeps_the_order_and_goes_on_after_an_error():
+    async def main():
+        inputs = ({"x": x} for x in ([1], [], "text", [3]))
+        results = [it async for it in evalmesh.agpu_map(shader(), inputs, {"y": "x"}, jobs=2)]
+        return [*results, await evalmesh.agpu(shader(), {"x": [4]}, {"y": 1}, on="here")]
+
+    found = [it["y"][0] if isinstance(it, dict) else it.kind for it in asyncio.run(main())]
+    assert found == [2, "invalid", "invalid", 6, 8]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_the_command_line_maps_over_npy_files_with_text_from_windows(encoding):
+    manifest = """shader = "k.wgsl"
+        class = "device"
+        binding = [
+            { binding = 0, name = "x", kind = "input" },
+            { binding = 1, name = "y", kind = "output", like = "x" },
+        ]
+        stage = [{ dispatch = [{ entry = "main", cover = "x" }] }]"""
+    Path("k.toml").write_text(manifest, encoding, newline="\r\n")
+    Path("k.wgsl").write_text(shader(), encoding, newline="\r\n")
+    for number, x in enumerate(LAYOUTS):
+        np.save(f"{number}.npy", x)
+    listed = "0\r\n1\r\n2\r\n3\r\n".encode(encoding)
+    for out, program in [("a", "k.toml"), ("b", "--class device --bind y=out:x k.wgsl")]:
+        assert not command(f"map --file x={{}}.npy --output-dir {out}{{}} {program}", listed)
+        for number, x in enumerate(LAYOUTS):
+            same(np.load(f"{out}{number}/y.npy"), x * 2)
+    same(evalmesh.gpu("k.wgsl", {"x": MATRIX}, {"y": "x"})["y"], MATRIX * 2)
+
+
+def test_the_command_line_checks_types():
+    text = shader("P", body="y[id.x] = x.by * f32(x.n);", more="struct P { n: u32, by: f32 }")
+    Path("p.wgsl").write_text(text)
+    line = "run --class device --bind x.n=u32:3 --bind x.by=f32:0.5 --bind y=npy:2x9 p.wgsl"
+    same(np.load(io.BytesIO(command(line))), np.full((2, 9), 1.5, np.float32))
+    Path("k.wgsl").write_text(shader())
+    np.save("x.npy", np.zeros(3))
+    np.savez("x.npz", MATRIX)
+    for value, message in [
+        ("u32:4,9", "is u32, but `x` is f32 (`x` is in line 2"),
+        ("in:x.npy", "it is float64"),
+        ("in:x.npz", ".npz archive"),
+        ("f32:4,9", "--class device"),
+    ]:
+        assert message in command(f"run --bind 0={value} --bind 1=out:8 k.wgsl", status=125)
+
+
+def test_the_example_blurs_a_folder_on_a_node_without_a_gpu(data, new_data):
+    def blur(target):
+        example = [sys.executable, ROOT / "examples/gpu/blur_folder.py", ".", target]
+        origins = subprocess.check_output(example, text=True).split()[1::2]
+        for name, picture in pictures.items():
+            padded = np.pad(picture.astype(float), [(1, 1), (1, 1), (0, 0)], "edge")
+            rows = padded[:-2] + 2 * padded[1:-1] + padded[2:]
+            expected = (rows[:, :-2] + 2 * rows[:, 1:-1] + rows[:, 2:]) / 16
+            same(np.asarray(Image.open(f"{target}/{name}")), expected.round().astype(np.uint8))
+        return origins
+
+    random = np.random.default_rng(1)
+    # The second one is too large for a single frame between nodes.
+    shapes = {"a.png": (13, 5, 3), "b.png": (230, 301, 3)}
+    pictures = {name: random.integers(0, 256, shape, np.uint8) for name, shape in shapes.items()}
+    for name, picture in pictures.items():
+        Image.fromarray(picture).save(name)
+    with pytest.raises(evalmesh.Error, match="no member offers one"):
+        evalmesh.gpu(shader(), {"x": [1]}, {"y": 1})
+    start_with_gpu(server := new_data(), "swiftshader")
+    evalmesh_command("join", stdin=evalmesh_command("invite", "--data", server))
+    assert blur("first") == ["peer", "peer"]
+    Path("k.wgsl").write_text(shader())
+    doubled = command("run --class device --bind 0=f32:4 --bind 1=out:4 k.wgsl")
+    assert doubled == np.float32(8).tobytes()
+    with pytest.raises(evalmesh.Error, match="has no `f16`"):
+        evalmesh.gpu(shader("array<f16>", "array<f16>"), {"x": [1]}, {"y": 1})
+
+    for node in (server, data):
+        evalmesh_command("stop", "--data", node)
+    assert blur("again") == ["disk", "disk"]

@@ -1,0 +1,223 @@
+//! Completes the request for a shader once all its inputs are known, and writes `.npy` outputs.
+//!
+//! A manifest, or buffers that are given by number and in bytes, describe a whole program. It runs
+//! as it is. With names, shapes or `.npy` files, the program is derived from the arrays instead.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+
+use super::{BufferSpec, locate};
+use crate::cli::Failure;
+use crate::error::{EvalError, Refusal};
+use crate::evaluator::gpu::arrays::{
+    Arguments, Array, ClassArg, Extent, Grid, Interface, Output, Value, Variable, describe, npy,
+};
+use crate::evaluator::gpu::{GpuProgram, Kind, Size};
+use crate::reply::{OutputFile, Payload, Reply};
+use crate::request::{Request, Slot, Source};
+
+/// A GPU program as the command line describes it.
+pub(crate) struct GpuRun {
+    pub(super) path: PathBuf,
+    pub(super) shader: String,
+    pub(super) class: ClassArg,
+    pub(super) buffers: Vec<BufferSpec>,
+    /// The program, if it is described in full.
+    pub(super) program: Option<GpuProgram>,
+    pub(super) entry: Option<String>,
+    pub(super) grid: Grid,
+}
+
+/// The outputs of a run, each with the name of its file.
+pub(crate) struct OutputFiles {
+    outputs: Vec<(String, Output)>,
+    are_npy: bool,
+}
+
+impl GpuRun {
+    pub(crate) fn is_for_best_device(&self) -> bool {
+        self.class == ClassArg::BestDevice
+    }
+
+    /// The request for the node. There are no files if its answer is shown as it is.
+    pub(crate) fn bind(&self, request: Request) -> Result<(Request, Option<OutputFiles>), Failure> {
+        self.checked(request).map_err(|error| locate(&self.path, error.into()))
+    }
+
+    fn checked(&self, mut request: Request) -> Result<(Request, Option<OutputFiles>), EvalError> {
+        for spec in &self.buffers {
+            if let (Some(given), Some(list)) = (spec.numbers, &spec.bytes)
+                && !spec.is_member()
+            {
+                let interface = describe(&self.shader)?;
+                interface.at(&spec.binding)?.check_list(spec.binding.name.as_str(), given, list)?;
+            }
+        }
+        let has_npy = request.payloads().filter_map(Payload::bytes).any(|it| npy::is_npy(it));
+        if self.program.is_some() && !has_npy {
+            return Ok((request, None));
+        }
+        let interface = describe(&self.shader)?;
+        let outputs = match &self.program {
+            Some(program) if super::is_manifest(&self.path) => {
+                pack_for_manifest(program, &interface, &mut request)?
+            }
+            _ => {
+                let arguments = self.arguments(&interface, &request)?;
+                let plan = interface.plan(self.shader.clone(), &arguments)?;
+                request.program = plan.request.program;
+                request.inputs = plan.request.inputs;
+                plan.outputs
+            }
+        };
+        let outputs = outputs.into_iter().map(|it| (self.file_name(&it.variable), it)).collect();
+        let are_npy = has_npy || self.buffers.iter().any(|spec| spec.npy.is_some());
+        Ok((request, Some(OutputFiles { outputs, are_npy })))
+    }
+
+    fn arguments(&self, interface: &Interface, request: &Request) -> Result<Arguments, Refusal> {
+        let spec_of = |name: &str| self.buffers.iter().find(|it| it.binding.name.as_str() == name);
+        // A buffer that is bound by number has a name of its own.
+        let path_of = |name: &str| match spec_of(name) {
+            Some(spec) if !spec.is_by_name => interface.at(&spec.binding).map(|it| it.name.clone()),
+            _ => Ok(name.to_owned()),
+        };
+        let grid = match &self.grid {
+            Grid::Like(name) => Grid::Like(path_of(name)?),
+            grid => grid.clone(),
+        };
+        let mut arguments = Arguments { entry: self.entry.clone(), grid, ..Arguments::default() };
+        for (name, payload) in inputs(request) {
+            let path = path_of(name)?;
+            let variable = interface.named(&path)?;
+            let mut value = value_of(variable, name, payload)?;
+            if let Some(spec) = spec_of(name).filter(|spec| spec.is_member())
+                && let (Some(given), Some(data), Value::Raw(_)) =
+                    (spec.numbers, &spec.bytes, &value)
+            {
+                let dtype = given.dtype().to_owned();
+                value =
+                    Value::Array(Array { dtype, shape: vec![data.len() / 4], data: data.clone() });
+            }
+            if arguments.inputs.insert(path, value).is_some() {
+                return Err(variable.refuse(name, "it is given twice"));
+            }
+        }
+        for spec in &self.buffers {
+            if matches!(spec.binding.kind, Kind::Input | Kind::Scratch(_)) {
+                arguments.discarded.insert(interface.at(&spec.binding)?.name.clone());
+            }
+            let (Kind::Output(size) | Kind::Scratch(size)) = &spec.binding.kind else { continue };
+            let extent = match (&spec.size_from, &spec.npy, size) {
+                (Some(other), ..) => Extent::Like(path_of(other)?),
+                (_, Some(shape), _) => Extent::Shape(shape.clone()),
+                (.., Size::Bytes(len)) => Extent::Bytes(*len),
+                (.., Size::Of { .. }) => unreachable!("such a size comes with `size_from`"),
+            };
+            arguments.outputs.insert(path_of(spec.binding.name.as_str())?, extent);
+        }
+        Ok(arguments)
+    }
+
+    /// The name that the user has given to the buffer, or else that of its variable.
+    fn file_name(&self, variable: &Variable) -> String {
+        let Variable { group, binding, .. } = *variable;
+        let mut numbered = self.buffers.iter().filter(|it| !it.is_by_name).map(|it| &it.binding);
+        match numbered.find(|it| (it.group, it.binding) == (group, binding)) {
+            Some(it) if it.name.as_str() != format!("{group}.{binding}") => {
+                it.name.as_str().to_owned()
+            }
+            _ => variable.name.clone(),
+        }
+    }
+}
+
+/// Replaces the `.npy` inputs with buffers. An output has the shape of the input that it is, or is
+/// `like`, if that fits.
+fn pack_for_manifest(
+    program: &GpuProgram,
+    interface: &Interface,
+    request: &mut Request,
+) -> Result<Vec<Output>, EvalError> {
+    let mut shapes = BTreeMap::new();
+    for (index, binding) in (0_u32..).zip(&program.bindings) {
+        let Some(Source::Payload(payload)) = request.inputs.get_mut(&super::slot(&binding.name))
+        else {
+            continue;
+        };
+        let variable = interface.at(binding)?;
+        if let value @ Value::Array(_) = value_of(variable, binding.name.as_str(), payload)? {
+            let (buffer, elements) = variable.pack(&[(&variable.name, &value)])?;
+            *payload = buffer;
+            shapes.insert(index, elements);
+        }
+    }
+    let sizes = program.sizes(|name| Some(inputs(request).find(|it| it.0 == name)?.1.len()))?;
+    let mut outputs = Vec::new();
+    for ((index, binding), size) in (0..).zip(&program.bindings).zip(sizes) {
+        let like = match binding.kind {
+            Kind::Input | Kind::Scratch(_) => continue,
+            Kind::Output(Size::Of { binding, .. }) => binding,
+            Kind::Output(Size::Bytes(_)) | Kind::InOut => index,
+        };
+        let variable = interface.at(binding)?.clone();
+        let elements = match shapes.get(&like) {
+            Some(it) if variable.buffer_len(it).is_ok_and(|len| len as u64 == size) => it.clone(),
+            _ => variable.elements_in(size)?,
+        };
+        outputs.push(Output { buffer: binding.name.clone(), variable, elements });
+    }
+    Ok(outputs)
+}
+
+/// The inputs of a request, by the names of their buffers.
+fn inputs(request: &Request) -> impl Iterator<Item = (&str, &Payload)> {
+    request.inputs.iter().filter_map(|input| match input {
+        (Slot::Stdin, Source::Payload(payload)) => Some(("stdin", payload)),
+        (Slot::File(path), Source::Payload(payload)) => Some((path.as_str(), payload)),
+        _ => None,
+    })
+}
+
+fn value_of(variable: &Variable, name: &str, payload: &Payload) -> Result<Value, Refusal> {
+    match payload.bytes() {
+        Some(file) if npy::is_npy(file) => {
+            npy::read(file).map(Value::Array).map_err(|why| variable.refuse(name, &why))
+        }
+        _ => Ok(Value::Raw(payload.clone())),
+    }
+}
+
+impl OutputFiles {
+    pub(crate) fn convert(&self, reply: &Reply, has_output_dir: bool) -> Result<Reply, EvalError> {
+        let mut files = Vec::new();
+        for (name, output) in &self.outputs {
+            let buffer = output.payload(reply).and_then(Payload::bytes);
+            let buffer =
+                buffer.ok_or_else(|| output.variable.refuse(name, "the answer lacks it"))?;
+            if !self.are_npy {
+                files.push((name.clone(), buffer.clone()));
+                continue;
+            }
+            for (path, array) in output.arrays(buffer)? {
+                let member = &path[output.variable.name.len()..];
+                let file = npy::write(&array).map_err(|why| output.variable.refuse(name, &why))?;
+                files.push((format!("{}{member}.npy", name.trim_end_matches(".npy")), file));
+            }
+        }
+        // Without any standard output, an only file is printed.
+        let stdout = has_output_dir.then(|| Bytes::new().into());
+        let mut converted = Reply { stdout, files: Vec::new(), ..reply.clone() };
+        for (name, bytes) in files {
+            let data = Payload::from(bytes);
+            if name == "stdout" || name == "stdout.npy" {
+                converted.stdout = Some(data);
+            } else {
+                converted.files.push(OutputFile { path: name.parse()?, executable: false, data });
+            }
+        }
+        Ok(converted)
+    }
+}

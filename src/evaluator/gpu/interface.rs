@@ -1,0 +1,91 @@
+//! What a caller needs to know of a shader: the layout of its buffers, and its entry points.
+//!
+//! A worker derives it from the text (`shader/describe`), and `arrays` checks arguments against it.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Interface {
+    /// In the order of their groups and bindings.
+    pub(crate) variables: Vec<Variable>,
+    pub(super) entries: Vec<EntryPoint>,
+    /// Whether it passes the static checks of the class `Portable`.
+    pub(crate) is_portable: bool,
+}
+
+/// A variable that a buffer is bound to.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Variable {
+    pub(crate) name: String,
+    pub(crate) group: u32,
+    pub(crate) binding: u32,
+    pub(super) line: u32,
+    pub(super) is_writable: bool,
+    /// Whether its own type is an array.
+    pub(super) is_array: bool,
+    /// Whether the shader calls `arrayLength` on it.
+    pub(super) is_measured: bool,
+    /// The size of its type, in which a runtime-sized array has one element.
+    pub(super) bytes: usize,
+    /// Where its runtime-sized array begins, if it has one.
+    pub(super) tail: Option<usize>,
+    pub(super) fields: Vec<Field>,
+}
+
+/// The numbers of a variable, or of one member of its structures, seen as a strided array.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Field {
+    /// For example `bodies.mass` for `bodies: array<Body>`.
+    pub(super) path: String,
+    pub(super) scalar: Scalar,
+    pub(super) is_atomic: bool,
+    /// Of its first number, in bytes.
+    pub(super) offset: usize,
+    /// One for each index that the shader needs to reach a number, the outermost first.
+    pub(super) axes: Vec<Axis>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Axis {
+    /// `None` for a runtime-sized array, which is always the outermost axis.
+    pub(super) len: Option<usize>,
+    /// In bytes.
+    pub(super) stride: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Scalar {
+    U32,
+    I32,
+    F32,
+    F16,
+}
+
+impl fmt::Display for Scalar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::U32 => "u32",
+            Self::I32 => "i32",
+            Self::F32 => "f32",
+            Self::F16 => "f16",
+        })
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct EntryPoint {
+    pub(super) name: String,
+    pub(super) workgroup_size: [u32; 3],
+    /// How many of x, y and z its workgroups span, or it reads of its ids.
+    pub(super) dimensions: usize,
+    /// Whether it uses an id as a whole vector, and so may have more dimensions.
+    pub(super) uses_whole_id: bool,
+    /// Whether it stores at an index like `id.x * width + id.y`, in which x is not the last axis.
+    pub(super) is_transposed: bool,
+    /// Whether it uses the id or the memory of its workgroup, as a reduction does.
+    pub(super) uses_workgroup: bool,
+    /// Whether it takes `workgroup_id`, and no `global_invocation_id`.
+    pub(super) uses_only_workgroup_id: bool,
+}
