@@ -12,7 +12,7 @@
 mod label;
 #[cfg_attr(
     not(all(feature = "cli", feature = "wasm")),
-    allow(dead_code, reason = "it connects the command line with the evaluator")
+    expect(dead_code, reason = "it connects the command line with the evaluator")
 )]
 pub(crate) mod mounts;
 mod options;

@@ -126,7 +126,7 @@ def test_a_dispatch_beyond_65535_workgroups_has_the_builtins_of_a_whole_one(shap
             let at = (it.id.z * n.y + it.id.y) * n.x * 2 + it.id.x;
             y[at] = array(vec4(group, it.local), vec4(n, 0));
         }}"""
-    found = evalmesh.gpu(text, outputs={"y": (*shape, 2, 4)})["y"]
+    found = evalmesh.gpu(text, outputs={"y": (*shape, 2, 4)}, grid="y")["y"]
     z, y, x = np.indices(shape, np.uint32)
     same(found[..., 0, :], np.stack([x // 2, y, z, x % 2], -1))
     assert (found[..., 1, :] == [shape[2] // 2, shape[1], shape[0], 0]).all()

@@ -25,7 +25,7 @@ use crate::request::mounts::Access;
 #[derive(Default)]
 pub(crate) struct Mounts {
     /// Outer ones come first.
-    mounts: Vec<Mount>,
+    dirs: Vec<Mount>,
     /// The contents that the program was given, by their real paths.
     given: BTreeMap<PathBuf, Bytes>,
     files: Vec<NamedFile>,
@@ -73,7 +73,7 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
         }
     }
     mounts.sort_by_key(|mount| mount.name.len());
-    Ok(Mounts { mounts, ..Mounts::default() })
+    Ok(Mounts { dirs: mounts, ..Mounts::default() })
 }
 
 /// Splits `[NAME=]PATH`.
@@ -123,7 +123,7 @@ impl Mounts {
         files: &[String],
     ) -> Result<Request, Failure> {
         let mut inputs = Inputs::new(request);
-        for Mount { name, path, access } in &self.mounts {
+        for Mount { name, path, access } in &self.dirs {
             inputs.add_directory(name, path, *access)?;
         }
         for (name, path) in files.iter().map(|file| split_mapping(file)) {
@@ -149,7 +149,7 @@ impl Mounts {
             name if name == file_name => Some(""),
             name => file_name.strip_prefix(name)?.strip_prefix('/'),
         };
-        self.mounts.iter().rev().find_map(|mount| Some((mount, relative(mount)?)))
+        self.dirs.iter().rev().find_map(|mount| Some((mount, relative(mount)?)))
     }
 
     /// As [`Self::find`], if the file is written back to that mount.

@@ -249,8 +249,11 @@ mod tests {
 
     /// Writes `new` to each name.
     fn write(dir: &Path, names: &[(&str, Replaces<'_>)]) -> Result<(), WriteError> {
-        let file =
-            &OutputFile { path: "x".parse().unwrap(), executable: false, data: "new".into() };
+        let file = &OutputFile {
+            path: "x".parse().expect("a name"),
+            executable: false,
+            data: "new".into(),
+        };
         let targets = names.iter().map(|&(name, replaces)| Target {
             dir,
             name,

@@ -82,10 +82,13 @@ pub(super) struct EntryPoint {
     pub(super) dimensions: usize,
     /// Whether it uses an id as a whole vector, and so may have more dimensions.
     pub(super) uses_whole_id: bool,
-    /// Whether it stores at an index like `id.x * width + id.y`, in which x is not the last axis.
-    pub(super) is_transposed: bool,
-    /// Whether it uses the id or the memory of its workgroup, as a reduction does.
-    pub(super) uses_workgroup: bool,
-    /// Whether it takes `workgroup_id`, and no `global_invocation_id`.
-    pub(super) uses_only_workgroup_id: bool,
+    /// Whether it takes the id of its workgroup, or a global one.
+    pub(super) takes_ids: bool,
+    /// `None` unless each invocation is known to write only the element that its id names.
+    pub(super) own_index: Option<OwnIndex>,
 }
+
+/// A sum of multiples of x, y and z, by the number of factors that each is multiplied with. For
+/// `id.y * width + id.x` they are 0, 1 and none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct OwnIndex(pub(super) [Option<u8>; 3]);

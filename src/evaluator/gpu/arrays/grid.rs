@@ -1,11 +1,11 @@
 //! Derives the workgroups of a dispatch from the shapes of arrays.
 //!
-//! Too few invocations leave zeros in an output, and nobody notices. So where the shader or the
-//! shapes suggest that there is not one invocation for each output element, the caller must say.
+//! Too few invocations leave zeros in an output, and nobody notices. So the caller must say how
+//! many run, unless the shader is known to have one for each element of its outputs.
 
 use super::{Bound, count, show};
 use crate::error::Refusal;
-use crate::evaluator::gpu::interface::EntryPoint;
+use crate::evaluator::gpu::interface::{EntryPoint, OwnIndex};
 
 /// How many invocations run. Lists are in the order x, y, z.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +19,7 @@ pub(crate) enum Grid {
     Workgroups(Vec<usize>),
 }
 
+const NOT_OWN: &str = "the shader is not seen to write just one element for each invocation";
 const ADVICE: &str = "give a `grid`: the invocations in x, y and z, or the array to cover";
 
 impl Grid {
@@ -57,25 +58,33 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
         let why = "it has no output: make a variable `var<storage, read_write>`";
         return Err(Refusal::Shader(why.to_owned()));
     };
+    let name = &first.variable.name;
+    let refuse = |why: &str| Err(first.variable.refuse(name, &format!("{why}; {ADVICE}")));
+    let Some(OwnIndex(factors)) = entry.own_index else {
+        // Further workgroups would only repeat the work of the first.
+        if !entry.takes_ids && !bound.iter().any(is_atomic) {
+            return Ok(vec![1]);
+        }
+        return refuse(NOT_OWN);
+    };
     let grid = covering(entry, first)?;
-    for other in bound {
-        let name = &other.variable.name;
-        let is_array = other.variable.is_array || other.variable.tail.is_some();
-        let is_larger = is_array && count(&other.elements) > count(&first.elements);
-        let why = if other.is_returned && is_atomic(other) {
-            format!("`{name}` is atomic, so its size does not say how many invocations write it")
-        } else if other.is_returned && covering(entry, other)? != grid {
-            format!("the output `{name}` has another shape")
-        } else if is_larger && entry.uses_workgroup && entry.dimensions == 1 {
-            format!("it is smaller than `{name}`, and a whole workgroup may compute one element")
-        } else if entry.is_transposed && grid.iter().any(|len| *len != grid[0]) {
-            "the shader does not take x as its last axis".to_owned()
-        } else if entry.uses_only_workgroup_id && entry.workgroup_size != [1; 3] {
-            "the shader goes by `workgroup_id`, so a workgroup may compute any part".to_owned()
-        } else {
-            continue;
-        };
-        return Err(first.variable.refuse(&first.variable.name, &format!("{why}; {ADVICE}")));
+    let has_each_axis = (0..3).all(|axis| factors[axis].is_some() == (axis < grid.len()));
+    if !has_each_axis || !factors.contains(&Some(0)) {
+        return refuse(NOT_OWN);
+    }
+    // Axes of the same length may be swapped.
+    let is_in_order = |outer: usize| {
+        (0..outer).all(|inner| factors[inner] < factors[outer] || grid[inner] == grid[outer])
+    };
+    if !(0..grid.len()).all(is_in_order) {
+        return refuse(
+            "the shader is not seen to take x as its last axis, and y as the one before",
+        );
+    }
+    for other in bound.iter().filter(|it| it.variable.is_writable) {
+        if covering(entry, other)? != grid {
+            return refuse(&format!("the output `{}` has another shape", other.variable.name));
+        }
     }
     Ok(grid)
 }

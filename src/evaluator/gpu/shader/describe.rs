@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use naga::valid::{FunctionInfo, GlobalUse};
-use naga::{
-    AddressSpace, ArraySize, BinaryOperator, Binding, BuiltIn, Expression, Function, Handle,
-    Module, Statement, Type, TypeInner,
-};
+use naga::valid::{GlobalUse, ModuleInfo};
+use naga::{ArraySize, Binding, BuiltIn, Expression, Handle, Module, Type, TypeInner};
 
 use super::source::{Features, Source};
+use super::stores::{binding, own_index};
 use super::{Access, internal_error, operands, portable, resources};
 use crate::error::Refusal;
 use crate::evaluator::gpu::interface::{Axis, EntryPoint, Field, Interface, Scalar, Variable};
@@ -38,8 +36,7 @@ pub(in crate::evaluator::gpu) fn describe(text: &str) -> Result<Interface, Refus
         variables.push(variable);
     }
     variables.sort_by_key(|variable| (variable.group, variable.binding));
-    let entries = module.entry_points.iter().zip(uses());
-    let entries = entries.map(|(entry, uses)| entry_point(module, entry, uses));
+    let entries = module.entry_points.iter().map(|entry| entry_point(module, entry, info));
     Ok(Interface {
         variables,
         entries: entries.collect::<Result<_, _>>()?,
@@ -108,14 +105,10 @@ fn add_fields(
 fn entry_point(
     module: &Module,
     entry: &naga::EntryPoint,
-    uses: &FunctionInfo,
+    info: &ModuleInfo,
 ) -> Result<EntryPoint, Refusal> {
     let function = &entry.function;
     let mut dimensions = entry.workgroup_size.iter().rposition(|len| *len > 1).unwrap_or(0) + 1;
-    let mut builtins = Vec::new();
-    let shares_memory = module.global_variables.iter().any(|(handle, global)| {
-        global.space == AddressSpace::WorkGroup && !uses[handle].is_empty()
-    });
     // The ids of the invocation and its workgroup, and the structures in which they arrive.
     let mut ids = BTreeSet::new();
     let mut structures = BTreeSet::new();
@@ -130,7 +123,6 @@ fn entry_point(
             if matches!(builtin, BuiltIn::GlobalInvocationId | BuiltIn::WorkGroupId) {
                 ids.insert(handle);
             }
-            builtins.push(*builtin);
             continue;
         }
         match *expression {
@@ -157,78 +149,12 @@ fn entry_point(
         }
     });
     supported?;
-    let has_workgroup_id = builtins.contains(&BuiltIn::WorkGroupId);
     Ok(EntryPoint {
         name: entry.name.clone(),
         workgroup_size: entry.workgroup_size,
         dimensions,
-        is_transposed: is_transposed(module, function, &ids),
+        takes_ids: !ids.is_empty() || !structures.is_disjoint(&whole),
+        own_index: own_index(module, info, entry),
         uses_whole_id: ids.union(&structures).any(|id| whole.contains(id)),
-        uses_workgroup: shares_memory || has_workgroup_id,
-        uses_only_workgroup_id: has_workgroup_id
-            && !builtins.contains(&BuiltIn::GlobalInvocationId),
     })
-}
-
-/// Whether a function stores into a buffer at a sum that has the y or z of an id as a plain term.
-fn is_transposed(module: &Module, function: &Function, ids: &BTreeSet<Handle<Expression>>) -> bool {
-    let expressions = &function.expressions;
-    // The axes that are terms of each expression, as bits. Operands come before their users.
-    let mut terms: Vec<u8> = Vec::new();
-    for (_, expression) in expressions.iter() {
-        terms.push(match *expression {
-            Expression::AccessIndex { base, index } if ids.contains(&base) => 1 << index,
-            Expression::AccessIndex { base, index } => match &expressions[base] {
-                Expression::Swizzle { vector, pattern, .. } if ids.contains(vector) => {
-                    1 << pattern[index as usize] as u8
-                }
-                Expression::Compose { components, .. } => {
-                    components.get(index as usize).map_or(0, |it| terms[it.index()])
-                }
-                _ => 0,
-            },
-            Expression::As { expr, .. } => terms[expr.index()],
-            Expression::Binary { op: BinaryOperator::Add, left, right } => {
-                terms[left.index()] | terms[right.index()]
-            }
-            _ => 0,
-        });
-    }
-    let mut found = false;
-    operands::walk(&function.body, &mut |statement| {
-        let Statement::Store { mut pointer, .. } = *statement else { return };
-        let mut axes = 0;
-        while let Expression::Access { base, .. } | Expression::AccessIndex { base, .. } =
-            expressions[pointer]
-        {
-            if let Expression::Access { index, .. } = expressions[pointer] {
-                axes |= terms[index.index()];
-            }
-            pointer = base;
-        }
-        if let Expression::GlobalVariable(global) = expressions[pointer] {
-            let is_buffer = module.global_variables[global].binding.is_some();
-            found |= is_buffer && axes != 0 && axes & 1 == 0;
-        }
-    });
-    found
-}
-
-/// The binding of an argument, or of a member of one.
-fn binding<'a>(
-    module: &'a Module,
-    function: &'a Function,
-    expression: &Expression,
-) -> Option<&'a Binding> {
-    let argument = |expression: &Expression| match *expression {
-        Expression::FunctionArgument(index) => function.arguments.get(index as usize),
-        _ => None,
-    };
-    let Expression::AccessIndex { base, index } = *expression else {
-        return argument(expression)?.binding.as_ref();
-    };
-    match &module.types[argument(&function.expressions[base])?.ty].inner {
-        TypeInner::Struct { members, .. } => members.get(index as usize)?.binding.as_ref(),
-        _ => None,
-    }
 }

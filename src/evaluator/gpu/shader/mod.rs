@@ -20,6 +20,7 @@ mod portable;
 mod races;
 mod rewrite;
 mod source;
+mod stores;
 #[cfg(test)]
 mod tests;
 mod tiles;
