@@ -47,6 +47,14 @@ fn neither_a_trap_nor_a_rename_nor_a_read_only_run_touches_a_file() {
 }
 
 #[test]
+fn a_file_of_merged_directories_goes_back_to_its_own() {
+    let home = home();
+    fs::create_dir(home.folder.path("e")).unwrap();
+    home.ran(&["run", "--dir", "d", "--dir", "d=e", "--entry", "exit", ENDINGS]);
+    assert_eq!(content(&home, "d/a"), "before\n");
+}
+
+#[test]
 fn an_edit_during_the_run_is_kept() {
     let home = home();
     let mut command = home.command(&["run", "--dir", "d", "--entry", "read", ENDINGS]);
@@ -66,6 +74,7 @@ fn a_file_that_was_hidden_from_the_program_or_is_half_written_replaces_none() {
     for (options, inputs, status) in [
         ("run --dir d --file d/a=other --entry exit", "", 125),
         ("map --dir d --file d/a={} --entry exit", "::: other", 1),
+        ("run --dir d --dir-ro lib=d --entry exit", "", 125),
         ("run --file d/a --output-dir . --entry trap", "", 134),
     ] {
         let args: Vec<_> =

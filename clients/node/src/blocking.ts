@@ -12,7 +12,8 @@ import {
 } from "node:worker_threads";
 
 import { EvalmeshError, LimitExceeded, NodeLost, Trap, messageOf } from "./errors.js";
-import { type Input, type Output, type ProgramOptions, map, run, snapshot } from "./programs.js";
+import type { Input, Output, ProgramOptions } from "./programs.js";
+import { listOf, map, noteProgram, run } from "./programs.js";
 
 const START_MILLIS = 60_000;
 /** Subclasses come first. */
@@ -53,11 +54,11 @@ export function mapSync(
   inputs: Iterable<Input>,
   options: ProgramOptions = {},
 ): (Output | EvalmeshError)[] {
-  const listed = Array.from(inputs, snapshot);
-  return ask({ module, inputs: listed, options }) as (Output | EvalmeshError)[];
+  return ask({ module, inputs: listOf(inputs), options }) as (Output | EvalmeshError)[];
 }
 
 function ask(job: Job): unknown[] {
+  noteProgram(job.module, job.options, job.inputs);
   const { port, state } = (link ??= startWorker());
   Atomics.store(state, 0, SENT);
   port.postMessage(job);

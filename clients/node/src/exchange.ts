@@ -421,6 +421,10 @@ export class Exchange {
     return outcome;
   }
 
+  noteVolatile(): void {
+    void this.#read({ kind: "volatile" });
+  }
+
   async #track(read: Read): Promise<Outcome> {
     if (read.name !== undefined) this.#tool.variables.add(read.name);
     const outcome = await this.#tell("read", JSON.stringify(read));

@@ -1,8 +1,5 @@
 /** Runs wasm programs on the node and its fleet. */
 
-import { statSync } from "node:fs";
-import { isAbsolute, sep } from "node:path";
-
 import {
   EvalmeshError,
   NodeLost,
@@ -15,6 +12,7 @@ import {
 } from "./errors.js";
 import { type Event, attach, bytesOf } from "./events.js";
 import { type Response, post } from "./node.js";
+import { absolute, inodes, noteUntracked } from "./paths.js";
 
 /** One input of `map`. Its arguments and files are added to the common ones. */
 export interface Input {
@@ -138,9 +136,9 @@ async function start(path: string, request: object): Promise<Response> {
   try {
     return await post(path, { json, attachments: copies });
   } catch (error) {
-    // A node of version 0.1 takes no attachments.
-    if (copies.length === 0 || !hasKind(error, "invalid")) throw error;
-    return post(path, attach(request, Infinity).json);
+    // A node of version 0.1 takes neither attachments nor inodes.
+    if (!/unknown field `inodes`|expected a string or/.test(messageOf(error))) throw error;
+    return post(path, attach({ ...request, inodes: undefined }, Infinity).json);
   }
 }
 
@@ -158,29 +156,40 @@ function requestOf(
     if (Number.isNaN(options[name])) throw new TypeError(`\`${name}\` is not a number`);
   }
   const common = snapshot(options);
-  const listed = inputs && Array.from(inputs, snapshot);
+  const listed = inputs && listOf(inputs);
   const dirs = byName("dirs", options.dirs, absolute);
-  const paths = Object.values(dirs ?? {});
-  for (const file of [common, ...(listed ?? [])].flatMap((it) => Object.values(it.files ?? {}))) {
-    if (typeof file === "object" && "path" in file) paths.push(file.path);
-  }
-  // The node checks that it sees the same files.
-  const inodes = paths.length ? Object.fromEntries(paths.map(withInode)) : undefined;
   const located = typeof module === "string" ? absolute(module) : module;
-  return { ...common, module: located, dirs, inodes, inputs: listed };
+  noteProgram(module, options, listed);
+  const files = [common, ...(listed ?? [])].flatMap(pathsOf);
+  if (typeof located === "string") files.push(located);
+  const found = inodes(files, Object.values(dirs ?? {}));
+  return { ...common, module: located, dirs, inodes: found, inputs: listed };
 }
 
-function withInode(path: string): [string, string] {
-  try {
-    const { dev, ino } = statSync(path, { bigint: true });
-    return [path, `${dev}:${ino}`];
-  } catch {
-    return [path, "none"];
+/** Tells a running tool of the paths of a program. */
+export function noteProgram(module: unknown, options: ProgramOptions, inputs: Input[] = []): void {
+  const paths = [...Object.values(options.dirs ?? {}), ...[options, ...inputs].flatMap(pathsOf)];
+  if (paths.length > 0 || typeof module === "string") noteUntracked(paths.length === 0);
+}
+
+function pathsOf({ files = {} }: Input): string[] {
+  const named = Object.values(files).filter((it) => typeof it === "object" && "path" in it);
+  return [...new Set(named.map((file) => file.path))];
+}
+
+export function listOf(inputs: Iterable<Input>): Input[] {
+  const listed = Array.from(inputs, snapshot);
+  const paths = listed.flatMap(pathsOf);
+  if (!Array.isArray(inputs) && new Set(paths).size < paths.length) {
+    const why = "inputs name one path twice, and files are read only when their jobs start";
+    const hint = "give the contents, or an array of inputs if the file does not change";
+    throw new EvalmeshError("invalid", `${why}; ${hint}`);
   }
+  return listed;
 }
 
 /** An input as it is now. A generator may use its buffers again for the next one. */
-export function snapshot(input: Input): Input {
+function snapshot(input: Input): Input {
   if (typeof input !== "object") throw new TypeError("an input must be an object");
   const copy = <T>(it: T) => (it instanceof Uint8Array ? new Uint8Array(it) : it);
   const files = byName("files", input.files, (file) => {
@@ -201,11 +210,6 @@ function byName<T, U>(
     throw new TypeError(`\`${option}\` must be an object whose keys are the names in the program`);
   }
   return Object.fromEntries(Object.entries(values).map(([name, it]) => [name, convert(it)]));
-}
-
-/** Not `resolve`, which takes `link/..` for the directory of the link. */
-function absolute(path: string): string {
-  return isAbsolute(path) ? path : process.cwd() + sep + path;
 }
 
 function outcomeOf(data: unknown, check?: boolean): Output | Trap {

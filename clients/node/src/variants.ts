@@ -22,6 +22,8 @@ export const TOOL_PREFIX = "=tool ";
 export interface Run {
   readonly isClosed: boolean;
   readonly isMemoised: boolean;
+  /** The function has used something that cannot be tracked. */
+  noteVolatile(): void;
 }
 
 export interface Variant<D> {

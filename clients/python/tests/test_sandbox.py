@@ -81,6 +81,25 @@ def test_a_path_that_means_another_file_to_the_node_is_refused(node):
         evalmesh.run(CRC, ["a"], files={"a": Path("/proc/self/cmdline")})
 
 
+def test_paths_that_would_give_other_files_are_refused(node):
+    with pytest.raises(evalmesh.Error, match="is empty"):
+        evalmesh.run(CRC, dirs={"d": ""})
+    with pytest.raises(evalmesh.Error, match="one path twice"):
+        next(evalmesh.map(CRC, (Input(files={"a": CRC}) for _ in "ab")))
+
+
+def test_a_tool_that_gives_a_path_to_a_program_is_not_stale(node):
+    @evalmesh.tool(pure=True, version=1)
+    def checksum():
+        return evalmesh.run(CRC, ["a"], files={"a": Path("a")}).stdout
+
+    Path("a").write_text("1")
+    with pytest.warns(evalmesh.CacheWarning, match="gives paths to a program"):
+        first = checksum()
+    Path("a").write_text("2")
+    assert checksum() != first
+
+
 def test_a_trap_raises_only_with_check(node):
     assert evalmesh.run(ENDINGS, entry="trap").trap == "unreachable executed"
     with pytest.raises(evalmesh.Trap, match="unreachable") as raised:

@@ -125,7 +125,7 @@ pub(crate) fn data(reply: &Reply) -> Option<&Bytes> {
 }
 
 /// GPU programs have no stdout. If there is only one output buffer, it is printed instead.
-fn sole_file(reply: &Reply) -> Option<&Payload> {
+pub(super) fn sole_file(reply: &Reply) -> Option<&Payload> {
     match &reply.files[..] {
         [file] if reply.stdout.is_none() => Some(&file.data),
         _ => None,

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 
@@ -18,8 +19,8 @@ use crate::cli::{Failure, exit, note, printable};
 use crate::eval::Answer;
 use crate::program_inputs::{InputError, Inputs, inner_name, read_bounded, read_found};
 use crate::reply::{OutputFile, Status};
-use crate::request::Request;
 use crate::request::mounts::Access;
+use crate::request::{Engine, Request};
 
 /// The host directories of which the program sees a copy.
 #[derive(Default)]
@@ -29,6 +30,10 @@ pub(crate) struct Mounts {
     /// The contents that the program was given, by their real paths.
     given: BTreeMap<PathBuf, Bytes>,
     files: Vec<NamedFile>,
+    /// When the program's inputs were read. `None` if it has not run now.
+    started: Option<SystemTime>,
+    /// A shader also has inputs that were not read here.
+    is_for_shader: bool,
     /// The files that another run has changed in the same way, which is said once.
     written_twice: RefCell<BTreeSet<PathBuf>>,
 }
@@ -58,6 +63,7 @@ struct Mount {
 }
 
 /// Parses the options `--dir` and `--dir-ro`.
+#[expect(clippy::disallowed_methods, reason = "compared with the times of files")]
 pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<Mounts, Failure> {
     let mut mounts = Vec::new();
     for (texts, access) in [(writable, Access::Writable), (read_only, Access::ReadOnly)] {
@@ -69,11 +75,18 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
                 let message = format!("{} is not a directory", path.display());
                 return Err(Failure::new(exit::INPUT, message, "for a file use --file"));
             }
+            if mounts.iter().any(|other: &Mount| other.name == name && other.access != access) {
+                return Err(Failure::new(
+                    exit::USAGE,
+                    format!("`/{name}` is given with both --dir and --dir-ro"),
+                    RENAME_HINT,
+                ));
+            }
             mounts.push(Mount { name, path: path.to_owned(), access });
         }
     }
     mounts.sort_by_key(|mount| mount.name.len());
-    Ok(Mounts { dirs: mounts, ..Mounts::default() })
+    Ok(Mounts { dirs: mounts, started: Some(SystemTime::now()), ..Mounts::default() })
 }
 
 /// Splits `[NAME=]PATH`.
@@ -122,6 +135,7 @@ impl Mounts {
         request: Request,
         files: &[String],
     ) -> Result<Request, Failure> {
+        self.is_for_shader = request.program.engine == Engine::Gpu;
         let mut inputs = Inputs::new(request);
         for Mount { name, path, access } in &self.dirs {
             inputs.add_directory(name, path, *access)?;
@@ -149,7 +163,11 @@ impl Mounts {
             name if name == file_name => Some(""),
             name => file_name.strip_prefix(name)?.strip_prefix('/'),
         };
-        self.dirs.iter().rev().find_map(|mount| Some((mount, relative(mount)?)))
+        let found = self.dirs.iter().filter_map(|mount| Some((mount, relative(mount)?)));
+        // Of merged directories, the one that the file came from.
+        found.max_by_key(|(mount, name)| {
+            (mount.name.len(), self.given_at(&mount.path, name).is_some())
+        })
     }
 
     /// As [`Self::find`], if the file is written back to that mount.
@@ -180,7 +198,8 @@ impl Mounts {
         output_dir: Option<&Path>,
         own_files: &[NamedFile],
     ) -> Result<usize, Failure> {
-        let removed = self.removed_paths(answer);
+        let removed = self.originals(answer.reply.removed_inputs().iter().map(String::as_str));
+        let replaced = self.originals(answer.reply.written_files().map(|file| file.path.as_str()));
         let (mut targets, mut unwritten, mut withheld) = (Vec::new(), 0, 0);
         // Such a program has left its files half written.
         let has_trapped = matches!(answer.reply.status, Status::Trap(_));
@@ -188,6 +207,7 @@ impl Mounts {
             let name = file.path.as_str();
             let (dir, name, replaces) = match (self.find_writable(name), output_dir) {
                 (Some((mount, relative)), _) if !has_trapped => {
+                    self.check_not_read_only(&mount.path, relative)?;
                     let path = mount.path.join(relative);
                     let hiding = self.files.iter().chain(own_files).rfind(|it| it.name == name);
                     let was_seen = hiding
@@ -196,7 +216,7 @@ impl Mounts {
                     (&*mount.path, relative, given.map_or(Replaces::Nothing, Replaces::Only))
                 }
                 (None, Some(dir)) if !has_trapped || !dir.join(name).exists() => {
-                    (dir, name, self.given_at(dir, name).map_or(Replaces::Anything, Replaces::Only))
+                    (dir, name, self.replaced_in_output_dir(dir, name, own_files))
                 }
                 (None, None) => {
                     unwritten += 1;
@@ -207,10 +227,12 @@ impl Mounts {
                     continue;
                 }
             };
-            let is_source = |it: &&Removed<'_>| {
-                it.content.is_some() && it.content == file.data.bytes().map(|bytes| &bytes[..])
-            };
-            let moved_from = removed.iter().find(is_source).map(|it| it.path.as_path());
+            let content = file.data.bytes().map(|bytes| &bytes[..]).filter(|it| !it.is_empty());
+            let equal = removed
+                .iter()
+                .chain(&replaced)
+                .filter(|it| content.is_some() && it.content == content);
+            let moved_from = equal.map(|it| it.path.as_path()).collect();
             targets.push(Target { dir, name, file, replaces, moved_from });
         }
         for path in
@@ -225,12 +247,47 @@ impl Mounts {
             note!("evalmesh: the program has trapped, so {withheld} files are not written back");
         }
         if !has_trapped {
-            for Removed { path, .. } in &removed {
+            for Original { path, .. } in &removed {
                 let path = printable(&path.to_string_lossy());
                 note!("evalmesh: kept {path}, which the program has removed or renamed");
             }
         }
         Ok(unwritten)
+    }
+
+    /// `--output-dir` is overwritten, except for an input that was edited meanwhile.
+    fn replaced_in_output_dir(
+        &self,
+        dir: &Path,
+        name: &str,
+        own_files: &[NamedFile],
+    ) -> Replaces<'_> {
+        if let Some(given) = self.given_at(dir, name) {
+            return Replaces::Only(given);
+        }
+        // These inputs are not kept in memory, so their times must do.
+        if let (Some(started), Ok(path)) = (self.started, dir.join(name).canonicalize())
+            && (self.is_for_shader || own_files.iter().any(|file| file.path == path))
+            && let Ok(modified) = path.metadata().and_then(|it| it.modified())
+            && modified > started
+            && modified.elapsed().is_ok()
+        {
+            return Replaces::Nothing;
+        }
+        Replaces::Anything
+    }
+
+    /// Fails if a file below `dir` lies in a read-only directory, which has another name.
+    fn check_not_read_only(&self, dir: &Path, name: &str) -> Result<(), Failure> {
+        let Ok(dir) = dir.canonicalize() else { return Ok(()) };
+        let path = dir.join(name);
+        let read_only = self.dirs.iter().filter(|mount| mount.access == Access::ReadOnly);
+        let mut read_only = read_only.flat_map(|mount| mount.path.canonicalize());
+        if read_only.any(|it| it.starts_with(&dir) && path.starts_with(it)) {
+            let message = format!("cannot write {}: it is below --dir-ro", path.display());
+            return Err(Failure::new(exit::FAILED, message, "give its directory only one name"));
+        }
+        Ok(())
     }
 
     /// What the program was given from `dir/name`.
@@ -240,17 +297,19 @@ impl Mounts {
         paths.iter().flatten().find_map(|path| Some(&self.given.get(path)?[..]))
     }
 
-    fn removed_paths(&self, answer: &Answer) -> Vec<Removed<'_>> {
-        let removed = |name: &String| {
-            let (mount, name) = self.find_writable(name)?;
-            Some(Removed { path: mount.path.join(name), content: self.given_at(&mount.path, name) })
-        };
-        answer.reply.removed_inputs().iter().filter_map(removed).collect()
+    fn originals<'a>(&self, names: impl Iterator<Item = &'a str>) -> Vec<Original<'_>> {
+        let found = names.filter_map(|name| self.find_writable(name));
+        found
+            .map(|(mount, name)| Original {
+                path: mount.path.join(name),
+                content: self.given_at(&mount.path, name),
+            })
+            .collect()
     }
 }
 
-/// A file or directory of this machine whose copy the program has removed or renamed.
-struct Removed<'a> {
+/// The path on this machine for a name in the program, and what the program was given from there.
+struct Original<'a> {
     path: PathBuf,
     content: Option<&'a [u8]>,
 }

@@ -89,27 +89,37 @@ pub(crate) async fn run(node: &Host, request: Request, place: Place, prints: boo
     let attempt = async |request: Request| {
         let (started, hashed) = (Stopwatch::start(), request.clone());
         let session = if place == Place::Here { None } else { Some(random_name()?) };
+        let (collected, collecting) = watch::channel(Source::Nowhere);
         let watching = async {
             // A hit should not wait for the program to be hashed once more.
             tokio::time::sleep(WATCH_DELAY).await;
-            let finding =
-                move || source_of(&hashed, session, prints && !io::stdout().is_terminal());
-            if let Ok(Some(found)) = tokio::task::spawn_blocking(finding).await {
+            if let Ok(Some(found)) =
+                tokio::task::spawn_blocking(move || source_of(&hashed, session)).await
+            {
+                // What is not printed at once is collected, in case its node is lost.
+                match found {
+                    Source::Node(name) if !prints => drop(collected.send(Source::Node(name))),
+                    Source::Unseeded(name) if !prints || session.is_some() => {
+                        drop(collected.send(Source::Node(name)))
+                    }
+                    _ => {}
+                }
                 source.send_replace(found);
             }
             std::future::pending().await
         };
         let asking = async {
-            let Some(session) = session else { return node.eval(request.clone()).await };
-            Ok(node.call(calls::run(session, place, request.clone(), false)).await?.0)
+            match spinner.during(ask(node, request.clone(), place, session)).await {
+                Ok(answer) => Ok((answer, started.elapsed())),
+                Err(error) => Err(with_output(node, request.clone(), error.into()).await),
+            }
         };
-        let answer = tokio::select! {
-            answer = spinner.during(asking) => answer,
+        // An answer has its output, so it is not replayed.
+        let reading =
+            Reading { reply_of: |_| None, ..reading(node, request.options.accept.clone()) };
+        tokio::select! {
+            outcome = collect(reading.events(collecting, asking)) => outcome,
             never = watching => never,
-        };
-        match answer {
-            Ok(answer) => Ok((answer, started.elapsed())),
-            Err(error) => Err(with_output(node, request, error.into()).await),
         }
     };
     let outcome = async {
@@ -119,12 +129,21 @@ pub(crate) async fn run(node: &Host, request: Request, place: Place, prints: boo
         }
         attempt(request.clone().stdin(read_stdin()?)).await
     };
-    let reading = reading(node, request.options.accept.clone());
-    if prints {
-        return print(reading.events(sources, outcome), &spinner).await;
+    if !prints {
+        return outcome.await;
     }
-    // An answer has its output, so it is not replayed.
-    collect(Reading { reply_of: |_| None, ..reading }.events(sources, outcome)).await
+    print(reading(node, request.options.accept.clone()).events(sources, outcome), &spinner).await
+}
+
+/// Only a request that is placed has a session.
+async fn ask(
+    node: &Host,
+    request: Request,
+    place: Place,
+    session: Option<ContentId>,
+) -> Result<Answer, EvalError> {
+    let Some(session) = session else { return node.eval(request).await };
+    Ok(node.call(calls::run(session, place, request, false)).await?.0)
 }
 
 /// Adds what the program of a request had written when it failed.
@@ -156,8 +175,7 @@ async fn collect(mut events: impl Stream<Item = Event<Chunk, Timed>> + Unpin) ->
 
 /// Where to watch a request. A program's random numbers depend on its input. So one that has drawn
 /// some may print something else in a second attempt, which only a person can make sense of.
-/// If `is_exact`, such output is held back.
-fn source_of(request: &Request, session: Option<ContentId>, is_exact: bool) -> Option<Source> {
+fn source_of(request: &Request, session: Option<ContentId>) -> Option<Source> {
     let may_read = || {
         let code = request.payloads().next().and_then(Payload::bytes);
         // The imports for that in WASI preview 1 and 2.
@@ -165,6 +183,7 @@ fn source_of(request: &Request, session: Option<ContentId>, is_exact: bool) -> O
         code.is_none_or(|code| imports.iter().any(|it| memchr::memmem::find(code, it).is_some()))
     };
     let may_run_again = !request.inputs.contains_key(&Slot::Stdin) && may_read();
+    let is_exact = !io::stdout().is_terminal();
     let name = session.or_else(|| request.id().ok())?;
     Some(if may_run_again && is_exact { Source::Unseeded } else { Source::Node }(name))
 }

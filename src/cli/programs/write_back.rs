@@ -22,8 +22,8 @@ pub(super) struct Target<'a> {
     pub(super) name: &'a str,
     pub(super) file: &'a OutputFile,
     pub(super) replaces: Replaces<'a>,
-    /// The file that the program seems to have renamed to this one, which passes on its mode.
-    pub(super) moved_from: Option<&'a Path>,
+    /// The files that had this content, so that the program may have renamed one to this.
+    pub(super) moved_from: Vec<&'a Path>,
 }
 
 /// What may be lost when a file is written.
@@ -184,14 +184,28 @@ impl Target<'_> {
             .prefix(".evalmesh.")
             .make_in(path.with_file_name(""), |path| File::create_new(path))?;
         let file = temporary.as_file_mut();
-        let moved = self.moved_from.and_then(|path| path.metadata().ok());
-        let permissions = match moved.map(|it| it.permissions()).or(old) {
+        let permissions = match self.inherited(old) {
             Some(old) => old,
             None => file.metadata()?.permissions(),
         };
         file.set_permissions(self.permissions(permissions))?;
         file.write_all(self.bytes())?;
         Ok(Some(temporary.into_temp_path()))
+    }
+
+    /// A new file has the mode of the one that was renamed. Others gain no access to its content.
+    fn inherited(&self, old: Option<fs::Permissions>) -> Option<fs::Permissions> {
+        let moved =
+            self.moved_from.iter().flat_map(|path| path.metadata()).map(|it| it.permissions());
+        #[cfg(unix)]
+        let narrow = |own: fs::Permissions, moved: fs::Permissions| {
+            use std::os::unix::fs::PermissionsExt;
+
+            fs::Permissions::from_mode(own.mode() & (moved.mode() | !0o066))
+        };
+        #[cfg(not(unix))]
+        let narrow = |own, _| own;
+        old.into_iter().chain(moved).reduce(narrow)
     }
 
     /// For an executable file, sets the execute bit wherever the read bit is set.
@@ -259,7 +273,7 @@ mod tests {
             name,
             file,
             replaces,
-            moved_from: None,
+            moved_from: Vec::new(),
         });
         write_all(&targets.collect::<Vec<_>>()).map(drop)
     }

@@ -422,6 +422,10 @@ class Exchange:
         self._is_lost = False
         warn_once(f"the result of `{self.tool.name}` is not cached: {reason}")
 
+    def note_volatile(self) -> None:
+        """The function has used something that cannot be tracked."""
+        self._track({"kind": "volatile"})
+
     def note_input(self, given: object) -> None:
         """The consumer of a stream has sent or thrown this, unless it is `None`."""
         if given is not None:

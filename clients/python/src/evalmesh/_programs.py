@@ -10,6 +10,7 @@ from typing import Any, Literal
 from . import _node
 from ._errors import Error, NodeLost, ProgramError, Trap, Unavailable, from_json, warn_once
 from ._http import Connection, finish
+from ._paths import absolute, inodes, note_untracked
 from ._values import untag
 
 Module = str | os.PathLike[str] | bytes
@@ -120,7 +121,7 @@ def map(
     """
     request = _request(module, args, env, files, dirs)
     request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
-    request["inputs"] = [_input(it) for it in inputs]
+    request["inputs"] = _inputs(inputs)
     with contextlib.closing(finish(_start("/v1/map", request, blocking=True))) as response:
         while result := finish(_next_result(response, check)):
             yield result
@@ -145,7 +146,7 @@ async def amap(
     """As `map`, for asyncio."""
     request = _request(module, args, env, files, dirs)
     request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
-    request["inputs"] = [_input(it) for it in inputs]
+    request["inputs"] = _inputs(inputs)
     with contextlib.closing(await _start("/v1/map", request, blocking=False)) as response:
         while result := await _next_result(response, check):
             yield result
@@ -161,19 +162,23 @@ async def start(path: str, request: dict[str, Any], blocking: bool) -> Connectio
 
 async def _start(route: str, request: dict[str, Any], blocking: bool) -> Connection:
     """As `start`. The node checks that it sees the same files at the request's paths."""
-    paths = list(request.get("dirs", {}).values())
-    for given in (request, *request.get("inputs", ())):
-        paths += [it["path"] for it in given.get("files", {}).values() if isinstance(it, dict)]
-    return await start(route, request | _given(inodes=_inodes(paths) or None), blocking)
+    directories = list(request.get("dirs", {}).values())
+    files = [path for it in (request, *request.get("inputs", ())) for path in _paths_of(it)]
+    module = [request["module"]] if isinstance(request["module"], str) else []
+    if module or files or directories:
+        note_untracked(is_only_module=not (files or directories))
+    try:
+        checked = request | {"inodes": inodes(module + files, directories)}
+        return await start(route, checked, blocking)
+    except Error as error:
+        # That is a node of version 0.1.
+        if "unknown field `inodes`" not in str(error):
+            raise
+    return await start(route, request, blocking)
 
 
-def _inodes(paths: list[str]) -> dict[str, str]:
-    inodes = dict.fromkeys(paths, "none")
-    for path in inodes:
-        with contextlib.suppress(OSError):
-            found = os.stat(path)
-            inodes[path] = f"{found.st_dev}:{found.st_ino}"
-    return inodes
+def _paths_of(given: dict[str, Any]) -> set[str]:
+    return {it["path"] for it in given.get("files", {}).values() if isinstance(it, dict)}
 
 
 async def next_event(response: Connection) -> tuple[str, Any]:
@@ -254,11 +259,11 @@ def _request(
     dirs: Directories | None,
 ) -> dict[str, Any]:
     return _given(
-        module=module if isinstance(module, bytes) else _absolute(module),
+        module=module if isinstance(module, bytes) else absolute(module),
         args=_list(args),
         env=dict(env or {}),
         files=_by_name("files", files, _content),
-        dirs=_by_name("dirs", dirs, _absolute),
+        dirs=_by_name("dirs", dirs, absolute),
     )
 
 
@@ -270,6 +275,18 @@ def _limits(
         if not isinstance(value, int | float) or not 0 <= value < math.inf:
             raise Error(f"`{name}` must be a finite number from 0 on, not {value!r}", "invalid")
     return limits | {name: int(limits[name]) for name in ("memory", "output") if name in limits}
+
+
+def _inputs(inputs: Iterable[Input]) -> list[dict[str, Any]]:
+    listed = [_input(it) for it in inputs]
+    paths = [path for it in listed for path in _paths_of(it)]
+    if not isinstance(inputs, Sequence) and len(set(paths)) < len(paths):
+        raise Error(
+            "inputs name one path twice, and files are read only when their jobs start; "
+            "give the contents, or a list of inputs if the file does not change",
+            "invalid",
+        )
+    return listed
 
 
 def _input(it: Input) -> dict[str, Any]:
@@ -293,7 +310,7 @@ def _by_name(
 
 
 def _content(file: str | bytes | os.PathLike[str]) -> Any:
-    return {"path": _absolute(file)} if isinstance(file, os.PathLike) else _data(file)
+    return {"path": absolute(file)} if isinstance(file, os.PathLike) else _data(file)
 
 
 def _data(data: str | bytes) -> bytes:
@@ -302,11 +319,6 @@ def _data(data: str | bytes) -> bytes:
     if not isinstance(data, bytes | bytearray | memoryview):
         raise TypeError(f"expected text or bytes, not {type(data).__name__}")
     return bytes(data)
-
-
-def _absolute(path: str | os.PathLike[str]) -> str:
-    # Not `abspath`, which takes `link/..` for the directory of the link.
-    return os.fspath(path) if os.path.isabs(path) else os.path.join(os.getcwd(), path)
 
 
 def _list(args: Sequence[str]) -> list[str]:

@@ -35,6 +35,9 @@ class Run(Protocol):
 
     is_closed: bool
     is_memoised: bool
+
+    def note_volatile(self) -> None: ...
+
     # What `next_number` gave before the run.
     began: int
 

@@ -13,7 +13,7 @@ use super::outputs::Outputs;
 use super::template::{fill, has_placeholder};
 use super::{Job, MapArgs, Runner};
 use crate::cli::Failure;
-use crate::cli::programs::answer::{answer_json, data};
+use crate::cli::programs::answer::{answer_json, data, sole_file};
 use crate::cli::programs::files;
 use crate::cli::programs::files::{Mounts, NamedFile};
 use crate::cli::programs::shader::Shader;
@@ -183,7 +183,7 @@ impl Runner for Programs<'_> {
         let reply = &answer.reply;
         let mut stderr =
             reply.stderr.as_ref().and_then(Payload::bytes).cloned().unwrap_or_default();
-        if unwritten > 0 && reply.stdout.is_some() {
+        if unwritten > 0 && sole_file(reply).is_none() {
             let note = format!("evalmesh: {unwritten} files are not written, see --output-dir\n");
             stderr = [&stderr, note.as_bytes()].concat().into();
         }

@@ -1,0 +1,54 @@
+/** The paths that a client gives to the node, which then reads the files itself. */
+
+import { existsSync, readFileSync, realpathSync, statSync } from "node:fs";
+import { isAbsolute, join, sep } from "node:path";
+
+import { EvalmeshError, warnOnce } from "./errors.js";
+import { running } from "./variants.js";
+
+const MOUNTS = "/proc/self/mounts";
+
+/** Not `resolve`, which takes `link/..` for the directory of the link. */
+export function absolute(path: string): string {
+  if (!path) throw new EvalmeshError("invalid", "a path is empty; the working directory is `.`");
+  return isAbsolute(path) ? path : process.cwd() + sep + path;
+}
+
+/** What this process finds at its paths. In a container the node may find something else. */
+export function inodes(files: string[], directories: string[]): Record<string, string> {
+  const paths = [...files, ...directories, ...mountsBelow(directories)];
+  return Object.fromEntries(paths.map((path) => [path, inode(path)]));
+}
+
+function inode(path: string): string {
+  try {
+    const { dev, ino } = statSync(path, { bigint: true });
+    return `${dev}:${ino}`;
+  } catch {
+    return "none";
+  }
+}
+
+function mountsBelow(directories: string[]): string[] {
+  const prefixes = directories.filter(existsSync).map((it) => join(realpathSync.native(it), sep));
+  if (prefixes.length === 0 || !existsSync(MOUNTS)) return [];
+  const character = (_: string, octal: string) => String.fromCharCode(parseInt(octal, 8));
+  return readFileSync(MOUNTS, "utf8")
+    .split("\n")
+    .map((line) => (line.split(" ")[1] ?? "").replace(/\\(\d{3})/g, character))
+    .filter((point) => prefixes.some((prefix) => point.startsWith(prefix)));
+}
+
+/**
+ * A program's files are no inputs of the tool that runs it, whose answer would go stale. A module
+ * alone leaves the tool cached, since tapes of version 0.1 have such calls.
+ */
+export function noteUntracked(isOnlyModule = false): void {
+  const run = running();
+  if (!run?.isMemoised) return;
+  if (!isOnlyModule) run.noteVolatile();
+  const effect = isOnlyModule
+    ? "does not run again when its wasm module changes"
+    : "is not cached if it gives paths to a program";
+  warnOnce(`a tool ${effect}; give the contents, read through its \`Call\``);
+}
