@@ -290,6 +290,9 @@ impl FileSystem {
         if moved_entries.iter().any(|(path, _)| path.len() - from.len() + to.len() > MAX_PATH) {
             return Err(Errno::Nametoolong.into());
         }
+        if self.abi >= WasmAbi::V3 {
+            self.check_move(&moved_entries, to)?;
+        }
         // A moved input file is an output at its new path.
         for (_, entry) in &moved_entries {
             if let Entry::File(id) = entry {
@@ -309,6 +312,24 @@ impl FileSystem {
         }
         self.record_change_of_parent(from);
         self.record_change_of_parent(to);
+        Ok(())
+    }
+
+    /// Refuses a move before any of its files counts as an output. The first entry goes to `to`.
+    fn check_move(&self, entries: &[(String, Entry)], to: &str) -> Result<(), Errno> {
+        match (entries[0].1, self.get(to)) {
+            (Entry::Directory(_), Some(Entry::File(_))) => return Err(Errno::Notdir),
+            (Entry::File(_), Some(Entry::Directory(_))) => return Err(Errno::Isdir),
+            _ if self.subtree(to).next().is_some() => return Err(Errno::Notempty),
+            _ => {}
+        }
+        let new_outputs = entries
+            .iter()
+            .filter(|(_, entry)| matches!(entry, Entry::File(id) if !self.files[*id].is_output))
+            .count();
+        if self.output_count + new_outputs + usize::from(self.mounts.is_some()) > MAX_OUTPUT_FILES {
+            return Err(Errno::Nospc);
+        }
         Ok(())
     }
 

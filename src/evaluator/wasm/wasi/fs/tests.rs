@@ -180,3 +180,16 @@ fn the_list_of_removed_inputs_fits_into_a_full_reply() {
     assert_eq!(error, Some(Errno::Nospc.into()));
     assert_eq!(fs.into_changed().len(), MAX_OUTPUT_FILES);
 }
+
+#[test]
+fn a_failed_rename_uses_up_no_outputs() {
+    let mut fs = new(&[("d/a", ""), ("d/b", ""), ("e/a", "")], &[]);
+    for number in 1..MAX_OUTPUT_FILES {
+        fs.create(&number.to_string()).unwrap();
+    }
+    assert_eq!(fs.rename("d", "new"), Err(Errno::Nospc.into()));
+    assert_eq!(fs.rename("e", "d"), Err(Errno::Notempty.into()));
+    assert_eq!(fs.rename("e", "1"), Err(Errno::Notdir.into()));
+    assert_eq!(fs.rename("e/a", "d"), Err(Errno::Isdir.into()));
+    assert!(fs.create("last").is_ok());
+}
