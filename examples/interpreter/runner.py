@@ -14,17 +14,21 @@ import gc
 import importlib.abc
 import importlib.util
 import io
+import itertools
 import linecache
 import marshal
 import os
 import random
 import runpy
 import sys
+import time
 import traceback
 import types
+import warnings
 import zlib
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
+from typing import Any
 
 from wit_world.imports import environment, exit  # type: ignore[import-not-found]
 
@@ -33,8 +37,8 @@ USAGE = "usage: python.wasm [-c CODE | -m MODULE | FILE | -] [ARGUMENT]..."
 LEFT_OUT = {"ensurepip", "idlelib", "site-packages", "test", "tkinter", "turtledemo", "venv"}
 # Importing these costs a run nothing.
 PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "statistics", "typing")
-# These are kept at the exit, since destructors may need them.
-DEFINITIONS = (type, types.FunctionType, types.ModuleType)
+BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
+C_OPEN, C_WRITE = io.open, os.write
 
 
 class Library(importlib.abc.MetaPathFinder, importlib.abc.Loader):
@@ -65,6 +69,41 @@ class Library(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         exec(self.get_code(module.__name__), vars(module))  # noqa: S102
 
 
+class FileIO(io.FileIO):
+    """Appends by seeking, since the C library loses the position of a file with `O_APPEND`."""
+
+    def __init__(self, file: Any, mode: str = "r", closefd: bool = True,
+                 opener: Any = None) -> None:
+        super().__init__(
+            file, mode, closefd, lambda path, flags: (opener or os.open)(path, flags & ~os.O_APPEND)
+        )
+
+    def write(self, data: Any) -> int:
+        if not self.writable():
+            return super().write(data)
+        if "a" in self.mode and self.seekable():
+            self.seek(0, os.SEEK_END)
+        return write_all(self.fileno(), data)
+
+
+def write_all(fd: int, data: Any) -> int:
+    """An `os.write` that is never short, as on a blocking descriptor of Linux."""
+    # The C library has a position for reading and one for writing. Moving makes them agree.
+    with contextlib.suppress(OSError):
+        os.lseek(fd, os.lseek(fd, 1, os.SEEK_CUR) - 1, os.SEEK_SET)
+    written = C_WRITE(fd, data)
+    with memoryview(data) as view:
+        while written < view.nbytes:
+            written += C_WRITE(fd, view.cast("B")[written:])
+    return written
+
+
+def open_file(file: Any, mode: str = "r", buffering: int = -1, *rest: Any, **named: Any) -> Any:
+    """An `open` that uses our `FileIO` where the faster one of CPython would go wrong."""
+    chosen = python_io["open"] if "+" in mode or buffering == 0 else C_OPEN
+    return chosen(file, mode, buffering, *rest, **named)
+
+
 class Run:
     """The export `wasi:cli/run`."""
 
@@ -76,10 +115,17 @@ class Run:
         random.seed()
         # The code may have a module of this name.
         del sys.modules[__name__]
-        status = exit_status(environment.get_arguments()[1:])
-        finalize()
-        if status != 0:
-            exit.exit_with_code(status % 256)
+        # Without a buffer, a text stream drops the rest of a short write.
+        for name in ("stdout", "stderr"):
+            old = getattr(sys, name)
+            new = io.TextIOWrapper(io.BufferedWriter(old.buffer), "utf-8", old.errors,
+                                   line_buffering=True, write_through=True)
+            old.detach()
+            vars(new)["mode"] = "w"
+            vars(sys).update({name: new, f"__{name}__": new})
+        sys.warnoptions[:] = filter(None, os.environ.get("PYTHONWARNINGS", "").split(","))
+        vars(warnings)["_processoptions"](sys.warnoptions)
+        finalize_and_exit(exit_status(environment.get_arguments()[1:]))
 
 
 def exit_status(arguments: list[str]) -> int:
@@ -94,6 +140,12 @@ def exit_status(arguments: list[str]) -> int:
         frames = error.__traceback__
         while frames and frames.tb_frame.f_globals is globals():
             frames = frames.tb_next
+        # Hides `open_file` and the like, which stand for functions in C.
+        last = frames
+        while last and last.tb_next:
+            if last.tb_next.tb_frame.f_globals is globals():
+                last.tb_next = None
+            last = last.tb_next
         sys.excepthook(type(error), error.with_traceback(frames), frames)
         return 1
     return 0
@@ -108,7 +160,8 @@ def execute(arguments: list[str]) -> None:
             name, sys.argv = "<string>", ["-c", *rest]
         case ["-m", module, *rest]:
             sys.argv = ["-m", *rest]
-            runpy.run_module(module, run_name="__main__", alter_sys=True)
+            forget_shadowed_modules()
+            vars(runpy)["_run_module_as_main"](module)
             return
         case [] | ["-", *_]:
             name, source = "<stdin>", importlib.util.decode_source(sys.stdin.buffer.read())
@@ -119,27 +172,89 @@ def execute(arguments: list[str]) -> None:
         case _:
             print(f"cannot run {arguments[0]!r}\n{USAGE}", file=sys.stderr)
             sys.exit(2)
+    forget_shadowed_modules()
     # Lets tracebacks show the lines of code that is in no file.
     linecache.cache[name] = len(source), None, source.splitlines(keepends=True), name
     exec(compile(source, name, "exec"), vars(main))  # noqa: S102
 
 
-def finalize() -> None:
-    """Does what CPython does at its exit, so that files that are still open lose no data."""
+def forget_shadowed_modules() -> None:
+    """Lets modules on `sys.path` win over those that the snapshot has imported."""
+    names: set[str] = set()
+    for directory in sys.path:
+        with contextlib.suppress(OSError):
+            names.update(it.removesuffix(".py") for it in os.listdir(directory or "."))
+    for name in (names & sys.modules.keys()) - {"__main__", "encodings"}:
+        if getattr(sys.modules[name].__spec__, "origin", None) in ("built-in", "frozen"):
+            continue
+        spec = PathFinder.find_spec(name)
+        # A directory without `__init__.py` has no origin, and hides nothing.
+        if spec and spec.origin:
+            for loaded in [it for it in sys.modules if it.partition(".")[0] == name]:
+                del sys.modules[loaded]
+
+
+def finalize_and_exit(status: int) -> None:
+    """Runs all finalizers, so that files that are still open lose no data.
+
+    Nothing is freed: finalizers see all variables, and deep structures need no stack.
+    """
     atexit._run_exitfuncs()
-    # Zip and gzip files write their ends when their last reference goes.
-    variables = vars(sys.modules["__main__"])
-    for name in reversed(list(variables)):
-        if not name.startswith("__") and not isinstance(variables[name], DEFINITIONS):
-            variables[name] = None
+    warnings.simplefilter("ignore", ResourceWarning)
+    flush([sys.stdout, sys.stderr])
     # The collector lists only the objects of this run, since those of the build are frozen.
-    for file in [*gc.get_objects(), sys.__stdout__, sys.__stderr__]:
-        if isinstance(file, (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)):
-            with contextlib.suppress(OSError, ValueError):
-                file.flush()
+    objects = gc.get_objects()
+    classes = {id(it): it for it in map(type, objects)}
+    # Plain files are only flushed, so that any finalizer can write to them.
+    mortal = {key for key, it in classes.items()
+              if hasattr(it, "__del__") and it is not FileIO and it.__module__ != "_io"}
+    pending = [it for it in objects if id(type(it)) in mortal and not gc.is_finalized(it)]
+    buffers = [it for it in reversed(objects) if issubclass(type(it), BUFFERS)]
+    for _, group in itertools.groupby(sorted(pending, key=exit_order), exit_order):
+        flush(buffers)
+        for it in group:
+            try:
+                it.__del__()
+            except BaseException:  # noqa: BLE001
+                traceback.print_exc()
+    # Finalizers may have opened more files.
+    opened = [it for it in gc.get_objects() if issubclass(type(it), BUFFERS)]
+    flush([sys.stdout, sys.stderr, *reversed(opened)])
+    exit_now(status)
+
+
+def exit_order(value: object) -> int:
+    """Writers come before what they write to: the code's objects, streams, archives, the rest."""
+    package = type(value).__module__.partition(".")[0]
+    if package == "builtins" or package not in sys.stdlib_module_names:
+        return 0
+    if isinstance(value, io.IOBase) and package != "tempfile":
+        return 2 if package == "zipfile" else 1
+    return 3 if package in ("shelve", "tarfile", "wave", "zipfile") else 4
+
+
+def flush(files: list[Any]) -> None:
+    for file in files:
+        # It may be closed, None, or any object of the code.
+        with contextlib.suppress(Exception):
+            file.flush()
+
+
+def exit_now(status: int) -> None:
+    """The C library's `_exit` knows only 0 and 1."""
+    exit.exit_with_code(status % 256)
 
 
 sys.meta_path.append(Library(Path(traceback.__file__).parent))
+# A private copy of the library's `open` in Python, which takes its classes from these variables.
+python_io = vars(importlib.import_module("_pyio"))
+del sys.modules["_pyio"]
+python_io.update({it.__name__: it for it in (*BUFFERS, io.BufferedReader, FileIO)})
+# Like a built-in function, a static method is not bound when a class stores it.
+vars(builtins)["open"] = vars(io)["open"] = staticmethod(open_file)
+vars(os).update(write=staticmethod(write_all), _exit=staticmethod(exit_now))
+# The C library would count from a moment of the build.
+vars(time).update(process_time=time.monotonic, process_time_ns=time.monotonic_ns)
 for preloaded in PRELOADED:
     importlib.import_module(preloaded)
 sys.path_importer_cache.clear()

@@ -59,7 +59,8 @@ class Interpreter(unittest.TestCase):
         mesh.client(sys.executable, "-c", "\n".join(blocks))
 
     def test_the_runner_behaves_like_python(self):
-        files = {"runner.py": b"import sys; print(__name__, sys.argv[1:])", "a.json": b"[1]"}
+        files = {"runner.py": b"import sys; print(__name__, sys.argv[1:])", "a.json": b"[1]",
+                 "statistics.py": b"import gzip; f = gzip.GzipFile('z', 'w', mtime=0)"}
         for args in [
             ["runner.py", "-c", ""],
             ["-"],
@@ -69,6 +70,22 @@ class Interpreter(unittest.TestCase):
             ["-c", "raise SystemExit('text')"],
             ["-c", "file = open('left open', 'w'); file.write('text'); 1 / 0"],
             ["-c", "1 +"],
+            ["-m", "statistics"],
+            ["-c", "print('x' * (3 << 20)); open('b', 'wb', 0).write(bytes(3 << 20))"],
+            ["-c", "f = open('b', 'a+'); f.write('12'); f.seek(0); print(f.read()); f.write('3')"],
+            ["-c", ("f = open('b', 'w+b', 0); f.write(b'12345'); f.seek(0)\n"
+                    "for _ in 'ab': print(f.read(1), f.write(b'x'))")],
+            ["-c", ("import tempfile; f = tempfile.TemporaryFile('a+'); f.write('1')\n"
+                    "f.seek(0); print(f.read())")],
+            ["-c", "import statistics"],
+            ["-c", "open('b', 'rw')"],
+            ["-c", "import os; os._exit(3)"],
+            ["-c", "import time; print(time.process_time() >= 0)"],
+            ["-c", "def g():\n try: yield 1\n finally: print(n)\nx = g(); n = next(x)"],
+            ["-c", ("import os, sys\nclass T(list):\n write = list.append\n"
+                    " def flush(s): os.write(1, ''.join(s).encode()); s.clear()\n"
+                    "sys.stdout = T(); print(1)")],
+            ["-c", "x = None\nfor _ in range(50_000): x = [x]"],
             ["-c", "import pickle\nclass A: pass\nprint(type(pickle.loads(pickle.dumps(A()))))"],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
@@ -84,6 +101,9 @@ class Interpreter(unittest.TestCase):
     def test_an_archive_that_is_left_open_is_complete(self):
         result = self.succeed("import gzip; file = gzip.open('a.gz', 'wb'); file.write(b'text')")
         self.assertEqual(gzip.decompress(result.files["a.gz"]), b"text")
+
+    def test_warnings_follow_their_variable(self):
+        self.succeed("import warnings; warnings.warn('x')", env={"PYTHONWARNINGS": "ignore"})
 
     def test_random_numbers_differ_between_requests(self):
         code = "import random; print(random.random())"
