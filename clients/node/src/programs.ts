@@ -151,7 +151,7 @@ function requestOf(
   options: ProgramOptions,
   inputs?: Iterable<Input>,
 ): object {
-  for (const name of ["cpu", "memory", "output"] as const) {
+  for (const name of ["timeout", "cpu", "memory", "output"] as const) {
     // JSON has no NaN, and `null` would mean the default.
     if (Number.isNaN(options[name])) throw new TypeError(`\`${name}\` is not a number`);
   }
@@ -163,7 +163,8 @@ function requestOf(
   const files = [common, ...(listed ?? [])].flatMap(pathsOf);
   if (typeof located === "string") files.push(located);
   const found = inodes(files, Object.values(dirs ?? {}));
-  return { ...common, module: located, dirs, inodes: found, inputs: listed };
+  const env = byName("env", options.env, (value) => value);
+  return { ...common, module: located, dirs, env, inodes: found, inputs: listed };
 }
 
 /** Tells a running tool of the paths of a program. */
@@ -205,7 +206,7 @@ function byName<T, U>(
   values: Record<string, T> | undefined,
   convert: (value: T) => U,
 ): Record<string, U> | undefined {
-  if (values === undefined) return undefined;
+  if (!values) return undefined;
   if (typeof values !== "object" || Symbol.iterator in values) {
     throw new TypeError(`\`${option}\` must be an object whose keys are the names in the program`);
   }

@@ -184,6 +184,14 @@ impl Target<'_> {
             .prefix(".evalmesh.")
             .make_in(path.with_file_name(""), |path| File::create_new(path))?;
         let file = temporary.as_file_mut();
+        #[cfg(unix)]
+        if let Some(replaced) = path.symlink_metadata().ok().filter(fs::Metadata::is_file) {
+            use std::os::unix::fs::{MetadataExt, fchown};
+
+            // As in editors: only root can give a file away, and others can keep a group of theirs.
+            let _ = fchown(&*file, None, Some(replaced.gid()));
+            let _ = fchown(&*file, Some(replaced.uid()), None);
+        }
         let permissions = match self.inherited(old) {
             Some(old) => old,
             None => file.metadata()?.permissions(),
