@@ -87,6 +87,7 @@ export async function* gpuMap(
   outputs: Record<string, Shape> = {},
   { jobs = 8, on = "anywhere", ...options }: GpuOptions & { jobs?: number } = {},
 ): AsyncGenerator<GpuResult | EvalmeshError, void> {
+  if (!(jobs >= 1)) throw invalid("jobs", "must be at least 1");
   const request = requestOf(shader, outputs, { ...options, on });
   const asValue = (error: unknown) =>
     error instanceof EvalmeshError ? error : new EvalmeshError("invalid", String(error));
@@ -101,22 +102,45 @@ export async function* gpuMap(
 function requestOf(
   shader: string,
   outputs: Record<string, Shape>,
-  { grid, groups, deviceClass, ...options }: GpuOptions,
+  { grid, groups, deviceClass, entry, timeout, on, ...rest }: GpuOptions,
 ): object {
-  const lengths = (shape?: Shape) => (typeof shape === "number" ? [shape] : shape);
+  const [unknown] = Object.keys(rest);
+  if (unknown !== undefined) {
+    throw invalid(unknown, "is none of entry, grid, groups, deviceClass, timeout and on");
+  }
+  if (Symbol.iterator in Object(outputs)) throw invalid("outputs", "must be a plain object");
+  const shapeOf = (name: string, it: Shape) => (typeof it === "string" ? it : lengths(name, it));
+  const shapes = Object.entries(outputs).map(([name, it]) => [name, shapeOf(name, it)] as const);
   return {
-    ...options,
+    entry,
+    timeout,
+    on,
     // Every shader has a function.
     shader: shader.includes("{") ? shader : readFileSync(shader),
-    outputs: Object.fromEntries(Object.entries(outputs).map(([name, it]) => [name, lengths(it)])),
-    grid: lengths(grid),
-    groups: lengths(groups),
+    outputs: Object.fromEntries(shapes),
+    grid: grid === undefined ? undefined : shapeOf("grid", grid),
+    groups: groups === undefined ? undefined : lengths("groups", groups),
     class: deviceClass,
   };
 }
 
+function invalid(name: string, why: string): EvalmeshError {
+  return new EvalmeshError("invalid", `\`${name}\` ${why}`);
+}
+
+function lengths(name: string, shape: unknown): unknown[] {
+  const list = Array.isArray(shape) ? Array.from<unknown>(shape) : [shape];
+  if (list.every((it) => Number.isSafeInteger(it) && Number(it) >= 0)) return list;
+  throw invalid(name, "needs whole numbers from 1 as its shape");
+}
+
 async function send(request: object, given: GpuInputs): Promise<GpuResult> {
-  const inputs = Object.fromEntries(Object.entries(given).flatMap((it) => encode(...it)));
+  if (Symbol.iterator in Object(given)) throw invalid("inputs", "must be a plain object");
+  const inputs: Record<string, object> = {};
+  for (const [name, array] of Object.entries(given).flatMap((it) => encode(...it))) {
+    if (Object.hasOwn(inputs, name)) throw invalid(name, "is given twice");
+    inputs[name] = array;
+  }
   let end: unknown;
   for await (const { data } of events("/v1/gpu", { ...request, inputs })) end = data;
   const { outputs, origin, id } = end as End;
@@ -132,10 +156,9 @@ async function send(request: object, given: GpuInputs): Promise<GpuResult> {
 
 /** The array of a value, or those of its members, with their names. */
 function encode(name: string, value: unknown): [string, object][] {
-  const invalid = (why: string) => new EvalmeshError("invalid", `\`${name}\` ${why}`);
   const array = (dtype: string, shape: unknown, view: ArrayBufferView): [string, object][] => {
     const data = new Uint8Array(view.buffer, view.byteOffset, view.byteLength);
-    return [[name, { dtype, shape, data }]];
+    return [[name, { dtype, shape: lengths(name, shape), data }]];
   };
   if (typeof value === "number") return array("number", [], Float64Array.of(value));
   if (types.isTypedArray(value)) return array(dtypeOf(value), [value.length], value);
@@ -143,15 +166,17 @@ function encode(name: string, value: unknown): [string, object][] {
     return array("number", [value.length], Float64Array.from(value as number[]));
   }
   if (typeof value !== "object" || value === null || Symbol.iterator in value) {
-    throw invalid("must be a number, a flat list, a typed array, { data, shape } or a structure");
+    const why = "must be a number, a flat list, a typed array, { data, shape } or a structure";
+    throw invalid(name, why);
   }
+  if (Object.keys(value).length === 0) throw invalid(name, "is no array, and has no members");
   const { data, shape, dtype, ...rest } = value as Record<string, unknown>;
   // Views of other libraries also have strides, which must not be ignored.
   if (!types.isTypedArray(data) || !Array.isArray(shape) || Object.keys(rest).length > 0) {
     return Object.entries(value).flatMap(([member, it]) => encode(`${name}.${member}`, it));
   }
   if (dtype === "float16" && types.isUint16Array(data)) return array(dtype, shape, data);
-  if (dtype !== undefined && dtype !== dtypeOf(data)) throw invalid("is not of its `dtype`");
+  if (dtype !== undefined && dtype !== dtypeOf(data)) throw invalid(name, "is not of its `dtype`");
   return array(dtypeOf(data), shape, data);
 }
 

@@ -47,4 +47,8 @@ test("a shader takes and returns typed arrays", { skip }, async () => {
   const x = { data: Uint16Array.of(0x4800), shape: [1], dtype: "float16" };
   assert.equal((await gpu(halves, { p, x }, { y: 1 })).arrays.y?.data[0], 3);
   await assert.rejects(gpu(halves, { p, x: x.data }, { y: 1 }), /it is uint16/);
+  await assert.rejects(gpu(halves, { p, x }, { y: 1.5 }), /`y` needs whole/);
+  await assert.rejects(gpu(halves, { p, x: { ...x, shape: [-1] } }), /`x` needs whole/);
+  const options = { entry: "main", class: "device" };
+  await assert.rejects(gpu(halves, { p, x }, { y: 1 }, options), /`class` is none of/);
 });

@@ -147,6 +147,11 @@ def test_a_race_between_the_parts_of_a_large_dispatch_is_found():
         ({"x": MATRIX}, {}, "`y`: .*shape.*line 3"),
         ({"x": MATRIX}, {"y": (2**40, 2**40)}, "`y`: it has more than"),
         ({"x": np.ma.masked_less(MATRIX, 1)}, {"y": 3}, "`x` has masked"),
+        ({"x": [np.ma.masked_less(MATRIX, 1)]}, {"y": 3}, "`x` has masked"),
+        ({"x": [np.zeros(3)]}, {"y": 3}, "`x`: it is float64"),
+        ({"x": [np.float32([1]), [2]]}, {"y": 3}, "`x` mixes"),
+        ({"x": {"a": 1}, "x.a": 2}, {"y": 3}, "`x.a` is given twice"),
+        *[({"x": MATRIX}, {"y": shape}, "`y` needs whole") for shape in (None, True, 2**64)],
     ],
 )
 def test_a_mistake_is_named(inputs, outputs, message):
@@ -201,6 +206,53 @@ def test_the_command_line_checks_types():
         ("f32:4,9", "--class device"),
     ]:
         assert message in command(f"run --bind 0={value} --bind 1=out:8 k.wgsl", status=125)
+
+
+@pytest.mark.parametrize(
+    ("x", "y", "options", "message"),
+    [
+        ("u32", "Fixed", "x=u32:1", "give a `grid`"),
+        ("Fixed", "array<u32>", "x=u32:1,2,3 --bind y=npy:x", "give a shape"),
+        ("array<vec2u>", "array<u32>", "x=u32:1,2 --bind y=out:x", "another size"),
+        ("Fixed", "array<u32>", "x=i32:-1,-1,-1", "is i32"),
+        ("f32", "array<u32>", "x=f32:1e40", "not a valid f32"),
+        ("u32", "array<u32>", "x=u32:1,2", "has 8 bytes"),
+        ("u32", "array<u32, 1>", "x=u32:1 --bind y=out:8", "has 8 bytes"),
+        ("u32", "Aligned", "x=u32:1 --bind y=npy:2", "at least 4"),
+        ("u32", "array<u32>", "0=u32:7 --bind 0=u32:8 --bind 1=npy:1", "twice"),
+        ("u32", "array<u32>", "x=in:x.csv", "is no array"),
+        ("u32", "array<u32>", "y=npy:1 --file x=x.csv", "is no array"),
+        ("u32", "array<u32>", "x=in:x.npy", "saved as text"),
+    ],
+)
+def test_an_ambiguous_argument_is_refused(x, y, options, message):
+    types = "struct Fixed { n: i32, d: array<u32, 2> } struct Aligned { a: vec4u, d: array<u32> }"
+    body = "y[id.x] = 1;" if y.startswith("array") else "y.d[id.x] = 1;"
+    Path("k.wgsl").write_text(shader(x, y, body, types))
+    Path("x.csv").write_text("1,23")
+    Path("x.npy").write_text("ôNUMPY", "utf-16")
+    line = [PROGRAM, "run", "--bind", *options.split(), "k.wgsl"]
+    done = subprocess.run(line, input="", capture_output=True, text=True, check=False)
+    assert done.returncode != 0
+    assert message in done.stderr
+
+
+def test_plain_numbers_round_to_the_nearest_half():
+    x = [1 + 2**-11 + 2**-40, 1 + 2**-11, 2**-25 + 2**-60, 65519.999, -np.inf, 0]
+    text = shader("array<f16>", "array<f16>", "y[id.x] = x[id.x];")
+    same(evalmesh.gpu(text, {"x": x}, {"y": "x"})["y"], np.float16(x))
+
+
+def test_members_and_raw_bytes_come_back_whole():
+    types = "struct P { p: vec4u } override N /* 0=off */ : u32 = 3;"
+    text = shader("u32", "array<P>", "y[id.x].p = vec4u(N);", types)
+    same(evalmesh.gpu(text, {"x": 1}, {"y": 4})["y.p"], np.full((4, 4), 3, np.uint32))
+    types = "struct P { k: u32, d: array<u32> }"
+    Path("k.wgsl").write_text(shader("array<u32>", "P", "y.d[id.x] *= y.k + x[1];", types, "1"))
+    Path("x").write_bytes(bytes(range(5)))
+    np.save("d.npy", np.uint32([1, 2]))
+    command("run --bind x=in:x --bind y.k=u32:2 --bind y.d=inout:d.npy --output-dir o k.wgsl")
+    same(np.load("o/y.d.npy"), np.uint32([6, 12]))
 
 
 def test_the_example_blurs_a_folder_on_a_node_without_a_gpu(data, new_data):

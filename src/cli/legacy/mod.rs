@@ -137,7 +137,7 @@ pub(super) fn eval(args: &EvalArgs) -> Result<u8, Failure> {
 fn program_request(args: &EvalArgs) -> Result<(Request, Shader), Failure> {
     #[cfg(feature = "gpu")]
     if gpu::is_gpu(&args.program) {
-        let (mut request, run) = gpu::build_request(&args.program, &args.entry, &args.gpu)?;
+        let (mut request, run) = gpu::build_request(&args.program, &args.entry, &args.gpu, &[])?;
         request.options.steps = request.options.steps.or(args.fuel);
         return Ok((request, Shader { run: Some(run) }));
     }

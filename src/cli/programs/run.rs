@@ -178,6 +178,13 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
     args.refuse_command_options()?;
     let mut mounts = files::parse_mounts(&args.dirs, &args.read_only_dirs)?;
     let (request, shader) = build_request(args, &args.command[1..], &args.files, &mut mounts)?;
+    #[cfg(feature = "gpu")]
+    let request = match &shader.run {
+        Some(run) if run.takes_stdin() && !io::stdin().is_terminal() => {
+            request.stdin(read_stdin()?)
+        }
+        _ => request,
+    };
     let (mut request, conversion) = shader.bind(request)?;
     // Components of our world do not trap with `NoInput`, so their stdin is read up front.
     #[cfg(feature = "wasm")]
@@ -199,7 +206,7 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
         let result = if is_wasm {
             live::run(&node, request, place, !args.printing.is_json()).await
         } else {
-            // A shader has no standard input.
+            // The standard input of a shader has been read.
             eval_with_lazy_stdin(async |_| Ok(node.ask(request.clone()).place(place).await?)).await
         };
         node.close().await;
@@ -298,7 +305,7 @@ pub(crate) fn build_request(
     let program = Path::new(&args.command[0]);
     #[cfg(feature = "gpu")]
     if gpu::is_gpu(program) {
-        let (request, run) = gpu::build_request(program, &args.entry, &args.gpu)?;
+        let (request, run) = gpu::build_request(program, &args.entry, &args.gpu, &args.files)?;
         let shader = Shader { run: Some(run) };
         return Ok((apply_args(request, args, program_args, files, mounts)?, shader));
     }

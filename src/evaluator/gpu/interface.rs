@@ -22,7 +22,7 @@ pub(crate) struct Variable {
     pub(crate) group: u32,
     pub(crate) binding: u32,
     pub(super) line: u32,
-    pub(super) is_writable: bool,
+    pub(crate) is_writable: bool,
     /// Whether its own type is an array.
     pub(super) is_array: bool,
     /// Whether the shader calls `arrayLength` on it.

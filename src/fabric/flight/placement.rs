@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Compute, Flight};
-use crate::error::{EvalError, LimitHit, Refusal};
+use crate::error::{EvalError, LimitHit, PEER_SILENT, Refusal};
 use crate::fabric::{Fabric, FlightId, Output, PeerEvalId, Step, Time};
 use crate::id::NodeId;
 use crate::limits::{MAX_PLACED, MAX_WORK_BYTES, PLACEMENT_POLL_INTERVAL};
@@ -61,8 +61,8 @@ pub(super) struct Placed {
     work: Work,
     /// The peers that the work was sent to so far.
     tried: BTreeSet<NodeId>,
-    /// What callers get if no peer succeeds: the local error, or a peer's memory limit error, which
-    /// is more informative.
+    /// What callers get if no peer succeeds: the local error, or else a peer's memory limit,
+    /// refusal or loss, which is more informative.
     error: EvalError,
     /// When the work was sent or the peer last polled.
     last_polled_at: Time,
@@ -282,6 +282,10 @@ impl Fabric {
                     flight.compute = Compute::Placed(Box::new(placed));
                 }
             }
+            // A newer peer, or one with a larger device, may take what this one refuses.
+            Err(error @ EvalError::Refused(Refusal::Shader(_) | Refusal::Entry { .. })) => {
+                self.place(step, flight_id, placed.work, placed.tried, error);
+            }
             Err(error) if is_retryable(&error) => {
                 let is_limit = matches!(error, EvalError::Limit(_));
                 let error = if is_limit { error } else { placed.error };
@@ -339,7 +343,8 @@ impl Fabric {
         let lost: Vec<_> = lost.map(|(flight_id, _)| *flight_id).collect();
         for flight_id in lost {
             if let Some(placed) = self.take_placed(flight_id, |_| true) {
-                self.place(step, flight_id, placed.work, placed.tried, placed.error);
+                let error = EvalError::Failed(PEER_SILENT.to_owned());
+                self.place(step, flight_id, placed.work, placed.tried, error);
             }
         }
     }

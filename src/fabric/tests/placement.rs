@@ -123,7 +123,7 @@ fn a_claim_takes_the_place_of_one_that_a_silent_owner_left_open() {
 }
 
 #[test]
-fn each_peer_is_tried_once_and_then_the_caller_gets_the_first_error() {
+fn each_peer_is_tried_once_and_then_the_caller_hears_of_the_lost_one() {
     let (mut script, peers) = offering(["gpu:a", "gpu:a", "gpu:a"]);
     let caller = ask(&mut script, gpu_request(1, Class::Portable).1);
     let work = placed(&mut script, &peers[0])[0];
@@ -133,7 +133,8 @@ fn each_peer_is_tried_once_and_then_the_caller_gets_the_first_error() {
     let work = placed(&mut script, &peers[2])[0];
     assert!(script.deliveries().is_empty());
     script.say(&peers[2], done(work, Err(no_device())));
-    assert_eq!(script.deliveries(), [(caller, Err(no_device()))]);
+    let lost = EvalError::Failed(crate::error::PEER_SILENT.to_owned());
+    assert_eq!(script.deliveries(), [(caller, Err(lost))]);
 }
 
 #[test]
@@ -141,9 +142,21 @@ fn an_error_that_every_peer_would_give_ends_the_wait() {
     let (mut script, [peer, other]) = offering(["gpu:a", "gpu:a"]);
     let caller = ask(&mut script, gpu_request(1, Class::Portable).1);
     let work = placed(&mut script, &peer)[0];
-    let error = EvalError::from(Refusal::Shader("no".to_owned()));
+    let error = EvalError::from(crate::error::LimitHit::Steps { bound: 1 });
     script.say(&peer, done(work, Err(error.clone())));
     assert_eq!(placed(&mut script, &other), []);
+    assert_eq!(script.deliveries(), [(caller, Err(error))]);
+}
+
+#[test]
+fn a_refused_shader_goes_to_the_next_peer() {
+    let (mut script, [peer, other]) = offering(["gpu:a", "gpu:a"]);
+    let caller = ask(&mut script, gpu_request(1, Class::Portable).1);
+    let error = EvalError::from(Refusal::Shader("no".to_owned()));
+    for peer in [&peer, &other] {
+        let work = placed(&mut script, peer)[0];
+        script.say(peer, done(work, Err(error.clone())));
+    }
     assert_eq!(script.deliveries(), [(caller, Err(error))]);
 }
 

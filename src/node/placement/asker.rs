@@ -38,8 +38,14 @@ impl Node {
         }
         let opened = self.open_session(name, Caller::Local, has_input)?;
         let placing = async {
-            let resolved = Arc::new(self.resolve(request, 0).await?);
+            let mut resolved = self.resolve(request, 0).await?;
             let only = self.only_node(place, &resolved.request, has_input).await?;
+            // The fabric would pass on a shader that the caller wants to run on this node.
+            let is_named = matches!(place, Place::Node(_) | Place::Home) && only == Some(self.id());
+            if is_named && resolved.request.program.engine == Engine::Gpu {
+                resolved.request.options.compute_locally = true;
+            }
+            let resolved = Arc::new(resolved);
             let id = self.id_of(&resolved).await?;
             if place == Place::Here {
                 return self.attempt_here(&opened, id, &resolved).await;
@@ -190,7 +196,10 @@ impl Node {
             refusals.retain(|(known, _)| *known != node);
             refusals.truncate(MAX_REFUSALS - 1);
             refusals.push((node, error.to_string()));
-            last_error = Some(error);
+            // That this node has no device must not hide what has happened on a peer.
+            if last_error.is_none() || !lacks_means(&error) {
+                last_error = Some(error);
+            }
         }
     }
 
@@ -299,6 +308,7 @@ impl Node {
                 spawn(&node.inner.runtime, cancel);
             }
         }
+        let is_shader = request.program.engine == Engine::Gpu;
         let request = self.lend_payloads(opened, peer, request).await.map_err(|it| (None, it))?;
         let request = PeerRequest::try_from(request).map_err(|error| (None, error.into()))?;
         let (name, has_input) = (opened.name, opened.session.has_input());
@@ -323,7 +333,13 @@ impl Node {
                 Outcome::Lost | Outcome::Unknown => {
                     return Err((Some(Setback::Lost), Outcome::Lost.into_error()));
                 }
-                failed => return Err((Some(Setback::Failed), failed.into_error())),
+                failed => {
+                    let error = failed.into_error();
+                    // A newer peer may take the shader, while this node may have no device.
+                    let is_declined = is_shader && error.is_refusal();
+                    let setback = if is_declined { Setback::Declined } else { Setback::Failed };
+                    return Err((Some(setback), error));
+                }
             }
         }
     }

@@ -29,6 +29,16 @@ impl EvalError {
         Self::Failed(format!("the node {node} {PEER_ABSENT}"))
     }
 
+    /// Whether this node or a peer has refused the request.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_refusal(&self) -> bool {
+        match self {
+            Self::Request(_) | Self::Refused(_) => true,
+            Self::Failed(why) => why.starts_with("program refused: "),
+            _ => false,
+        }
+    }
+
     /// The field `cause` of an error in JSON.
     #[cfg(feature = "cli")]
     pub(crate) fn cause(&self) -> &'static str {
@@ -36,8 +46,7 @@ impl EvalError {
             Self::Limit(_) => "limit",
             Self::Closed => "lost",
             Self::Failed(why) if why == PEER_SILENT || why.ends_with(PEER_ABSENT) => "lost",
-            Self::Request(_) | Self::Refused(_) => "refused",
-            Self::Failed(why) if why.starts_with("program refused: ") => "refused",
+            _ if self.is_refusal() => "refused",
             _ => "other",
         }
     }

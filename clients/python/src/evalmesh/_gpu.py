@@ -8,6 +8,7 @@ import collections
 import contextlib
 import operator
 import os
+from array import ArrayType
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict
 
@@ -176,13 +177,17 @@ def _request(
         raise TypeError(f"`{min(unknown)}` is no option; the shader's variables go into `inputs`")
     if not isinstance(outputs, Mapping | None):
         raise TypeError("`outputs` must be a dictionary from the shader's variables to shapes")
+    grid = options.get("grid")
+    groups: object = options.get("groups")
+    if isinstance(groups, str):
+        raise Error("`groups` needs whole numbers; `grid` takes the name of a variable", "invalid")
     return {
         "shader": _source(shader),
         "inputs": {} if inputs is None else _encode_all(inputs),
         "outputs": {name: _lengths(name, shape) for name, shape in (outputs or {}).items()},
         "entry": options.get("entry"),
-        "grid": _lengths("grid", options.get("grid")),
-        "groups": _lengths("groups", options.get("groups")),
+        "grid": None if grid is None else _lengths("grid", grid),
+        "groups": None if groups is None else _lengths("groups", groups),
         "class": options.get("device_class"),
         "timeout": options.get("timeout"),
         "on": options.get("on"),
@@ -197,12 +202,13 @@ def _source(shader: Shader) -> str | bytes:
         return file.read()
 
 
-def _lengths(name: str, shape: Any) -> list[int] | str | None:
-    if shape is None or isinstance(shape, str):
+def _lengths(name: str, shape: Any) -> list[int] | str:
+    if isinstance(shape, str):
         return shape
     with contextlib.suppress(TypeError):
-        lengths = [operator.index(it) for it in (shape if isinstance(shape, Sequence) else [shape])]
-        if all(length >= 0 for length in lengths):
+        given = shape if isinstance(shape, list | tuple | range) else [shape]
+        lengths = [operator.index(it) for it in given]
+        if bool not in map(type, given) and all(0 <= length < 2**53 for length in lengths):
             return lengths
     raise Error(f"`{name}` needs whole numbers from 1, or the name of a variable", "invalid")
 
@@ -210,7 +216,27 @@ def _lengths(name: str, shape: Any) -> list[int] | str | None:
 def _encode_all(inputs: Inputs) -> dict[str, Any]:
     if not isinstance(inputs, Mapping):
         raise TypeError("inputs must be a dictionary whose keys are the shader's variables")
-    return dict(pair for name, value in inputs.items() for pair in _encode(name, value))
+    encoded = {}
+    for name, value in inputs.items():
+        for path, array in _encode(name, value):
+            if path in encoded:
+                raise Error(f"`{path}` is given twice", "invalid")
+            encoded[path] = array
+    return encoded
+
+
+def _dtypes(name: str, value: Any) -> set[str]:
+    """The types of the arrays in a value, and `number` for single numbers. Refuses masks."""
+    import numpy
+
+    if isinstance(value, Sequence) and not isinstance(value, memoryview | bytearray | ArrayType):
+        if set(map(type, value)) <= {int, float}:
+            return {"number"}
+        return {dtype for item in value for dtype in _dtypes(name, item)}
+    if isinstance(value, numpy.ndarray) and numpy.any(getattr(value, "mask", False)):
+        raise Error(f"`{name}` has masked numbers: fill them first", "invalid")
+    array = numpy.asarray(value)
+    return {array.dtype.name if array.ndim or array.dtype.kind == "c" else "number"}
 
 
 def _encode(name: str, value: Any) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -219,22 +245,23 @@ def _encode(name: str, value: Any) -> Iterator[tuple[str, dict[str, Any]]]:
 
     is_numpy = isinstance(value, numpy.ndarray | numpy.generic)
     if isinstance(value, Mapping) or (is_numpy and value.dtype.names):
+        if not is_numpy and not value:
+            raise Error(f"`{name}` has no members", "invalid")
         for member in value.dtype.names if is_numpy else value:
             yield from _encode(f"{name}.{member}", value[member])
         return
-    if is_numpy and numpy.any(getattr(value, "mask", False)):
-        raise Error(f"`{name}` has masked numbers: fill them first", "invalid")
     try:
         array = numpy.asarray(value)
     except ValueError as error:
         raise Error(f"`{name}` is no array: {error}", "invalid") from error
     if array.dtype.kind not in "biufc":
         raise Error(f"`{name}` must be numbers, or a dictionary of them", "invalid")
+    dtype, *others = sorted(_dtypes(name, value))
+    if others:
+        raise Error(f"`{name}` mixes {dtype} and {others[0]}: make it one array", "invalid")
     # Single numbers and lists take the type of their variable, if they fit it.
-    if array.dtype.kind != "c" and (array.ndim == 0 or isinstance(value, list | tuple | range)):
-        dtype = "number"
+    if dtype == "number":
         array = array.astype("<f8")
     else:
-        dtype = array.dtype.name
         array = array.astype(array.dtype.newbyteorder("<"), copy=False)
     yield name, {"dtype": dtype, "shape": array.shape, "data": array.tobytes("C")}

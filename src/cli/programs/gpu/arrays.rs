@@ -4,7 +4,7 @@
 //! as it is. With names, shapes or `.npy` files, the program is derived from the arrays instead.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
@@ -28,6 +28,8 @@ pub(crate) struct GpuRun {
     pub(super) program: Option<GpuProgram>,
     pub(super) entry: Option<String>,
     pub(super) grid: Grid,
+    /// The values of `--file`.
+    pub(super) files: Vec<String>,
 }
 
 /// The outputs of a run, each with the name of its file.
@@ -41,8 +43,46 @@ impl GpuRun {
         self.class == ClassArg::BestDevice
     }
 
+    /// Whether it has an input `stdin` that nothing else fills.
+    pub(crate) fn takes_stdin(&self) -> bool {
+        let is_open = |spec: &BufferSpec| {
+            let is_input = matches!(spec.binding.kind, Kind::Input | Kind::InOut);
+            is_input && spec.bytes.is_none() && spec.binding.name.as_str() == "stdin"
+        };
+        self.buffers.iter().any(is_open)
+            && !self.files.iter().any(|it| it.split('=').next() == Some("stdin"))
+    }
+
+    /// Refuses a file whose name promises numbers that the shader would not see. A program that is
+    /// described in full takes any bytes.
+    pub(crate) fn check_file(&self, path: &str, content: &[u8]) -> Result<(), Failure> {
+        if self.program.is_some() || npy::is_npy(content) {
+            return Ok(());
+        }
+        let extension = Path::new(path).extension().unwrap_or_default();
+        if ["npy", "npz", "csv", "tsv", "txt", "json"]
+            .iter()
+            .any(|it| extension.eq_ignore_ascii_case(it))
+        {
+            return Err(super::usage_error(&format!(
+                "`{path}` is no array: save it with `numpy.save`, or name it *.bin for raw bytes"
+            )));
+        }
+        Ok(())
+    }
+
     /// The request for the node. There are no files if its answer is shown as it is.
     pub(crate) fn bind(&self, request: Request) -> Result<(Request, Option<OutputFiles>), Failure> {
+        for text in &self.files {
+            let (name, path) = text.split_once('=').unwrap_or((text, text));
+            let mut bound = self.buffers.iter().map(|spec| spec.binding.name.as_str());
+            if self.program.is_none() && bound.any(|it| it == name) {
+                return Err(super::usage_error(&format!("`{name}` has both --bind and --file")));
+            }
+            if let Some((_, payload)) = inputs(&request).find(|it| it.0 == name) {
+                self.check_file(path, payload.bytes().map_or(&[], |it| &it[..]))?;
+            }
+        }
         self.checked(request).map_err(|error| locate(&self.path, error.into()))
     }
 
@@ -52,7 +92,8 @@ impl GpuRun {
                 && !spec.is_member()
             {
                 let interface = describe(&self.shader)?;
-                interface.at(&spec.binding)?.check_list(spec.binding.name.as_str(), given, list)?;
+                let name = spec.binding.name.as_str();
+                interface.at(&spec.binding)?.check_list(name, given, list, !spec.is_by_name)?;
             }
         }
         let has_npy = request.payloads().filter_map(Payload::bytes).any(|it| npy::is_npy(it));
@@ -92,6 +133,11 @@ impl GpuRun {
         for (name, payload) in inputs(request) {
             let path = path_of(name)?;
             let variable = interface.named(&path)?;
+            if spec_of(name).is_some_and(|spec| spec.binding.kind == Kind::InOut)
+                && !variable.is_writable
+            {
+                return Err(variable.refuse(name, "the shader only reads it: use `in`"));
+            }
             let mut value = value_of(variable, name, payload)?;
             if let Some(spec) = spec_of(name).filter(|spec| spec.is_member())
                 && let (Some(given), Some(data), Value::Raw(_)) =
@@ -111,12 +157,19 @@ impl GpuRun {
             }
             let (Kind::Output(size) | Kind::Scratch(size)) = &spec.binding.kind else { continue };
             let extent = match (&spec.size_from, &spec.npy, size) {
+                (Some(other), None, _) => Extent::SameSize(path_of(other)?),
                 (Some(other), ..) => Extent::Like(path_of(other)?),
                 (_, Some(shape), _) => Extent::Shape(shape.clone()),
                 (.., Size::Bytes(len)) => Extent::Bytes(*len),
                 (.., Size::Of { .. }) => unreachable!("such a size comes with `size_from`"),
             };
             arguments.outputs.insert(path_of(spec.binding.name.as_str())?, extent);
+        }
+        // A structure is returned if one of its members is.
+        for (name, _) in inputs(request) {
+            if spec_of(name).is_none_or(|spec| spec.binding.kind == Kind::InOut) {
+                arguments.discarded.remove(&interface.named(&path_of(name)?)?.name);
+            }
         }
         Ok(arguments)
     }

@@ -86,7 +86,12 @@ fn encode_numbers<'a>(kind: &str, texts: impl Iterator<Item = &'a str>) -> Resul
         let bytes = match kind {
             "u32" => text.parse::<u32>().ok().map(u32::to_le_bytes),
             "i32" => text.parse::<i32>().ok().map(i32::to_le_bytes),
-            _ => text.parse::<f32>().ok().map(f32::to_le_bytes),
+            _ => {
+                // Digits that are out of range parse as infinity.
+                let has_digits = text.contains(|it: char| it.is_ascii_digit());
+                let number = text.parse::<f32>().ok();
+                number.filter(|it| it.is_finite() || !has_digits).map(f32::to_le_bytes)
+            }
         };
         bytes.ok_or_else(|| format!("`{text}` is not a valid {kind}"))
     };

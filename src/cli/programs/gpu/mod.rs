@@ -101,6 +101,7 @@ pub(crate) fn build_request(
     path: &Path,
     entry: &str,
     args: &GpuArgs,
+    files: &[String],
 ) -> Result<(Request, GpuRun), Failure> {
     let entry = (!entry.is_empty()).then(|| entry.to_owned());
     let mut run = if is_manifest(path) {
@@ -117,10 +118,12 @@ pub(crate) fn build_request(
             program: Some(program),
             entry,
             grid: Grid::default(),
+            files: Vec::new(),
         }
     } else {
         from_options(path, entry, args)?
     };
+    run.files = files.to_vec();
     let mut request = match &run.program {
         Some(program) => program.request()?,
         // The program depends on the shapes of the inputs.
@@ -179,9 +182,41 @@ fn from_options(path: &Path, entry: Option<String>, args: &GpuArgs) -> Result<Gp
         let entry = entry.as_deref().unwrap_or("main").to_owned();
         let stages = vec![Stage { repeat: 1, dispatches: vec![Dispatch { entry, groups }] }];
         program = Some(GpuProgram { shader: shader.clone(), bindings, stages });
+    } else {
+        check_distinct(&buffers)?;
     }
     let class = ClassArg::Portable;
-    Ok(GpuRun { path: path.to_owned(), shader, class, buffers, program, entry, grid })
+    let run = GpuRun {
+        path: path.to_owned(),
+        shader,
+        class,
+        buffers,
+        program,
+        entry,
+        grid,
+        files: Vec::new(),
+    };
+    for (text, spec) in args.binds.iter().zip(&run.buffers) {
+        if let Some(content) = &spec.bytes {
+            run.check_file(text, content)?;
+        }
+    }
+    Ok(run)
+}
+
+/// Only the members of a structure may share a binding, and nothing a name.
+fn check_distinct(specs: &[BufferSpec]) -> Result<(), Failure> {
+    let place = |it: &BufferSpec| (it.binding.group, it.binding.binding);
+    for (index, spec) in specs.iter().enumerate() {
+        let name = &spec.binding.name;
+        for other in &specs[..index] {
+            let are_members = spec.is_member() && other.is_member();
+            if other.binding.name == *name || (place(other) == place(spec) && !are_members) {
+                return Err(usage_error(&format!("the buffer `{}` is given twice", name.as_str())));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The encoded program of a manifest, and whether it is portable.

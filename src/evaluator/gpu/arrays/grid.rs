@@ -92,6 +92,10 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
 /// One invocation for each element. The last axis, along which elements are adjacent, is x.
 fn covering(entry: &EntryPoint, array: &Bound<'_>) -> Result<Vec<usize>, Refusal> {
     let Bound { variable, elements, .. } = array;
+    if variable.lacks_elements() {
+        let why = "it is a structure of a fixed size: give a `grid` of invocations in x, y and z";
+        return Err(variable.refuse(&variable.name, why));
+    }
     if elements.len() == entry.dimensions {
         return Ok(elements.iter().rev().copied().collect());
     }

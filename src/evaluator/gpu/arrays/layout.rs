@@ -20,7 +20,7 @@ impl Variable {
         if let [(path, Value::Raw(buffer))] = values
             && *path == self.name
         {
-            return Ok((buffer.clone(), self.elements_in(buffer.len())?));
+            return Ok((buffer.clone(), self.elements_of_raw(buffer)?));
         }
         let is_known = |path: &str| self.fields.iter().any(|field| field.path == path);
         if let Some((path, _)) = values.iter().find(|(path, _)| !is_known(path)) {
@@ -124,6 +124,15 @@ impl Variable {
                  padded: pad the array, or pass its length in a uniform"
             ));
         }
+        // A buffer is at least as large as its type, and the shader takes that for elements.
+        if let Some((start, stride)) = self.runtime_array()
+            && padded - len.next_multiple_of(4) >= stride
+        {
+            let least = (padded - start) / stride;
+            return refuse(&format!(
+                "it has {found} elements, but its alignment makes at least {least}: pad the array"
+            ));
+        }
         Ok(padded)
     }
 
@@ -141,15 +150,40 @@ impl Variable {
         Err(self.refuse(&self.name, &format!("it has {len} bytes, {why}")))
     }
 
+    fn elements_of_raw(&self, buffer: &Payload) -> Result<Vec<usize>, Refusal> {
+        let surplus = buffer.bytes().and_then(|it| it.get(self.bytes..)).unwrap_or_default();
+        if self.tail.is_none() && surplus.iter().any(|byte| *byte != 0) {
+            let why = format!("it has {} bytes, the shader's type {}", buffer.len(), self.bytes);
+            return Err(self.refuse(&self.name, &why));
+        }
+        // The device pads an input to whole words.
+        let padded = buffer.len().next_multiple_of(4);
+        self.elements_in(buffer.len()).or_else(|why| self.elements_in(padded).map_err(|_| why))
+    }
+
+    /// Whether it is a structure of several members and a fixed size, so that no array is its own.
+    pub(super) fn lacks_elements(&self) -> bool {
+        !self.fields.iter().any(|field| self.has_elements_in(field))
+    }
+
     pub(super) fn elements_of_output(&self, shape: &[usize]) -> Result<Vec<usize>, Refusal> {
         match &self.fields[..] {
-            [field] => field.elements(shape).map_err(|why| self.refuse(&self.name, &why)),
+            [field] if field.path == self.name => {
+                field.elements(shape).map_err(|why| self.refuse(&self.name, &why))
+            }
             _ => Ok(shape.to_vec()),
         }
     }
 
     /// Checks a buffer that was written as a list of 32-bit numbers of one type, padding included.
-    pub(crate) fn check_list(&self, name: &str, given: Scalar, list: &[u8]) -> Result<(), Refusal> {
+    /// With `may_wrap`, a structure of `u32` and `i32` takes the other type by its bits.
+    pub(crate) fn check_list(
+        &self,
+        name: &str,
+        given: Scalar,
+        list: &[u8],
+        may_wrap: bool,
+    ) -> Result<(), Refusal> {
         let has_given = self.fields.iter().any(|field| field.scalar == given);
         for (index, word) in list.as_chunks().0.iter().enumerate() {
             let word = u32::from_le_bytes(*word);
@@ -163,7 +197,7 @@ impl Variable {
             };
             let fits = match (given, field.scalar) {
                 (Scalar::U32, Scalar::I32) | (Scalar::I32, Scalar::U32) => {
-                    word >> 31 == 0 || has_given
+                    word >> 31 == 0 || (may_wrap && has_given)
                 }
                 // A list has one type, so the floats of a mixed structure are given by their bits.
                 (Scalar::U32 | Scalar::I32, Scalar::F32) => {
@@ -293,7 +327,10 @@ impl Scalar {
             Self::I32 => return i32::try_from(whole?).ok().map(i32::cast_unsigned),
             Self::F32 => ((number as f32).to_bits(), (number as f32).is_finite()),
             Self::F16 => {
-                let half = half::f16::from_f64(number);
+                // `from_f64` rounds twice, so give it a multiple of the distance between halves.
+                let power = f64::from_bits(number.to_bits() & f64::INFINITY.to_bits());
+                let step = power.clamp(half::f16::MIN_POSITIVE.to_f64(), 32_768.0) / 1024.0;
+                let half = half::f16::from_f64((number / step).round_ties_even() * step);
                 (half.to_bits().into(), half.is_finite())
             }
         };

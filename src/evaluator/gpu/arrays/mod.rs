@@ -79,6 +79,8 @@ pub(crate) enum Extent {
     Shape(Vec<usize>),
     /// The element shape of another variable.
     Like(String),
+    /// As `Like`, where the caller may also mean equal bytes. Both must come to the same.
+    SameSize(String),
     Bytes(u64),
 }
 
@@ -239,8 +241,9 @@ impl Interface {
         }
         // An output that is like another variable comes after it.
         let mut variables: Vec<_> = self.variables.iter().collect();
-        variables
-            .sort_by_key(|it| matches!(arguments.outputs.get(&it.name), Some(Extent::Like(_))));
+        variables.sort_by_key(|it| {
+            matches!(arguments.outputs.get(&it.name), Some(Extent::Like(_) | Extent::SameSize(_)))
+        });
         let mut bound = Vec::new();
         for variable in variables {
             let name = variable.name.as_str();
@@ -268,12 +271,30 @@ fn output_elements(
         None if !variable.is_writable => refuse("the shader reads it, and it has no input"),
         None if variable.tail.is_some() => refuse("give it an input, or the shape of an output"),
         None => variable.elements_in(variable.bytes as u64),
+        Some(Extent::Bytes(len))
+            if variable.tail.is_none() && *len > variable.bytes.next_multiple_of(4) as u64 =>
+        {
+            refuse(&format!("it has {len} bytes, the shader's type {}", variable.bytes))
+        }
         Some(Extent::Bytes(len)) => variable.elements_in(*len),
         Some(Extent::Shape(shape)) => variable.elements_of_output(shape),
-        Some(Extent::Like(name)) => match others.iter().find(|it| it.variable.name == *name) {
-            Some(other) => Ok(other.elements.clone()),
-            None => refuse(&format!("it is to be like `{name}`, which is no input")),
-        },
+        Some(extent @ (Extent::Like(name) | Extent::SameSize(name))) => {
+            let Some(other) = others.iter().find(|it| it.variable.name == *name) else {
+                return refuse(&format!("it is to be like `{name}`, which is no input"));
+            };
+            if other.variable.lacks_elements() && !variable.lacks_elements() {
+                return refuse(&format!("`{name}` is a structure of a fixed size: give a shape"));
+            }
+            let elements = other.elements.clone();
+            if matches!(extent, Extent::SameSize(_))
+                && variable.buffer_len(&elements)? != other.variable.buffer_len(&elements)?
+            {
+                return refuse(&format!(
+                    "`{name}` has elements of another size: give bytes, or `npy:{name}` for as many"
+                ));
+            }
+            Ok(elements)
+        }
     }
 }
 

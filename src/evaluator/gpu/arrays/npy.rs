@@ -12,7 +12,12 @@ const KINDS: [(&str, &str); 5] =
 
 /// Whether numpy has saved this file, so that it is no raw buffer.
 pub(crate) fn is_npy(file: &[u8]) -> bool {
-    file.starts_with(MAGIC) || is_archive(file)
+    file.starts_with(MAGIC) || is_archive(file) || is_recoded(file)
+}
+
+/// Whether a `.npy` file was saved as UTF-16, as by `>` in Windows `PowerShell`.
+fn is_recoded(file: &[u8]) -> bool {
+    file.starts_with(b"\xff\xfe") && file.get(4..14) == Some(b"N\0U\0M\0P\0Y\0".as_slice())
 }
 
 /// Whether this is what `numpy.savez` writes: a zip file that begins with a `.npy` file.
@@ -24,6 +29,9 @@ fn is_archive(file: &[u8]) -> bool {
 pub(crate) fn read(file: &Bytes) -> Result<Array, String> {
     if is_archive(file) {
         return Err("it is an .npz archive: save the array with `numpy.save`".to_owned());
+    }
+    if is_recoded(file) {
+        return Err("the .npy file was saved as text: use --output-dir, not `>`".to_owned());
     }
     let malformed = || "the header of the .npy file is malformed".to_owned();
     let (header, mut data) = split(file).ok_or_else(malformed)?;

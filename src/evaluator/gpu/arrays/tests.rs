@@ -85,7 +85,11 @@ fn a_list_is_refused_if_the_shader_would_see_other_numbers() {
     ];
     for (ty, given, words, fits) in cases {
         let list: Vec<_> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
-        assert_eq!(variable(ty).check_list("a", *given, &list).is_ok(), *fits, "{ty} {words:?}");
+        assert_eq!(
+            variable(ty).check_list("a", *given, &list, true).is_ok(),
+            *fits,
+            "{ty} {words:?}"
+        );
     }
 }
 

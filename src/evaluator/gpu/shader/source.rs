@@ -126,7 +126,7 @@ fn overrides_as_constants(text: &str, module: &Module) -> Result<String, Refusal
             _ => format!("f{}", scalar.width * 8),
         };
         let start = span.to_range().ok_or_else(internal_error)?.start;
-        let (head, _) = text[start..].split_once('=').ok_or_else(internal_error)?;
+        let head = before_equals(&text[start..]).ok_or_else(internal_error)?;
         let lines: String = head.matches('\n').collect();
         replacements.push((start, head.len(), format!("const {name}: {ty} {lines}")));
     }
@@ -136,6 +136,33 @@ fn overrides_as_constants(text: &str, module: &Module) -> Result<String, Refusal
         text.replace_range(start..start + len, &head);
     }
     Ok(text)
+}
+
+/// The text before the first `=` that is in no comment and no attribute.
+fn before_equals(text: &str) -> Option<&str> {
+    let mut comments = 0;
+    let mut brackets = 0;
+    let mut at = 0;
+    loop {
+        match text.as_bytes()[at..] {
+            [] => return None,
+            [b'/', b'*', ..] => {
+                comments += 1;
+                at += 1;
+            }
+            [b'*', b'/', ..] if comments > 0 => {
+                comments -= 1;
+                at += 1;
+            }
+            _ if comments > 0 => {}
+            [b'/', b'/', ..] => at += text[at..].find(['\n', '\r'])?,
+            [b'(', ..] => brackets += 1,
+            [b')', ..] => brackets -= 1,
+            [b'=', ..] if brackets == 0 => return Some(&text[..at]),
+            _ => {}
+        }
+        at += 1;
+    }
 }
 
 fn refusal(why: &str, location: Option<naga::SourceLocation>) -> Refusal {

@@ -48,7 +48,7 @@ pub(super) fn own_index(
             {
                 if let Expression::Access { index, .. } = expressions[pointer] {
                     outermost = Some(terms[index.index()][0]);
-                } else if !is_structure(module, &entry.function, base) {
+                } else if !is_last_member(module, &entry.function, pointer) {
                     outermost = None;
                 }
                 pointer = base;
@@ -74,10 +74,14 @@ pub(super) fn own_index(
     if let [only] = indices[..] { only } else { None }
 }
 
-/// Whether this is a variable whose members, and not elements, a constant index picks.
-fn is_structure(module: &Module, function: &Function, pointer: Handle<Expression>) -> bool {
-    let Expression::GlobalVariable(variable) = function.expressions[pointer] else { return false };
-    matches!(module.types[module.global_variables[variable].ty].inner, TypeInner::Struct { .. })
+/// Whether this is the last member of a variable. No other one can hold its elements.
+fn is_last_member(module: &Module, function: &Function, pointer: Handle<Expression>) -> bool {
+    let Expression::AccessIndex { base, index } = function.expressions[pointer] else {
+        return false;
+    };
+    let Expression::GlobalVariable(variable) = function.expressions[base] else { return false };
+    let ty = &module.types[module.global_variables[variable].ty].inner;
+    matches!(ty, TypeInner::Struct { members, .. } if members.len() == index as usize + 1)
 }
 
 fn evaluate(
@@ -100,7 +104,9 @@ fn evaluate(
         Expression::GlobalVariable(it) if module.global_variables[it].binding.is_some() => {
             Term::Common(1)
         }
-        Expression::Load { pointer: operand } | Expression::As { expr: operand, .. } => {
+        // A cast to `bool` or `f16` gives several ids the same value.
+        Expression::Load { pointer: operand }
+        | Expression::As { expr: operand, convert: None | Some(4), .. } => {
             return of(operand);
         }
         Expression::AccessIndex { base, index } => of(base)[index.min(3) as usize],
