@@ -5,6 +5,7 @@ import { types } from "node:util";
 
 import { EvalmeshError } from "./errors.js";
 import { bytesOf } from "./events.js";
+import { noteUntracked } from "./paths.js";
 import { events } from "./programs.js";
 
 /** A `Uint16Array` holds the bits of `f16` numbers. */
@@ -116,7 +117,7 @@ function requestOf(
     timeout,
     on,
     // Every shader has a function.
-    shader: shader.includes("{") ? shader : readFileSync(shader),
+    shader: shader.includes("{") ? shader : readShader(shader),
     outputs: Object.fromEntries(shapes),
     grid: grid === undefined ? undefined : shapeOf("grid", grid),
     groups: groups === undefined ? undefined : lengths("groups", groups),
@@ -132,6 +133,11 @@ function lengths(name: string, shape: unknown): unknown[] {
   const list = Array.isArray(shape) ? Array.from<unknown>(shape) : [shape];
   if (list.every((it) => Number.isSafeInteger(it) && Number(it) >= 0)) return list;
   throw invalid(name, "needs whole numbers from 1 as its shape");
+}
+
+function readShader(path: string): Buffer {
+  noteUntracked();
+  return readFileSync(path);
 }
 
 async function send(request: object, given: GpuInputs): Promise<GpuResult> {

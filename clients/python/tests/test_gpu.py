@@ -257,7 +257,7 @@ def test_members_and_raw_bytes_come_back_whole():
 
 def test_the_example_blurs_a_folder_on_a_node_without_a_gpu(data, new_data):
     def blur(target):
-        example = [sys.executable, ROOT / "examples/gpu/blur_folder.py", ".", target]
+        example = [sys.executable, ROOT / "examples/python_blur.py", ".", target]
         origins = subprocess.check_output(example, text=True).split()[1::2]
         for name, picture in pictures.items():
             padded = np.pad(picture.astype(float), [(1, 1), (1, 1), (0, 0)], "edge")

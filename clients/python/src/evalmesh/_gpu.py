@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 
 from ._errors import Error
 from ._http import Connection, finish
+from ._paths import note_untracked
 from ._programs import next_event, start
 from ._values import untag
 
@@ -198,6 +199,7 @@ def _source(shader: Shader) -> str | bytes:
     # Every shader has a function.
     if isinstance(shader, str) and "{" in shader:
         return shader
+    note_untracked()
     with open(shader, "rb") as file:
         return file.read()
 

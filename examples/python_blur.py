@@ -1,7 +1,7 @@
 """Blurs the PNG pictures of a folder on the fleet's GPUs. This machine needs none.
 
 pip install numpy pillow
-python examples/gpu/blur_folder.py pictures blurred
+python examples/python_blur.py pictures blurred
 """
 
 import sys
@@ -23,7 +23,7 @@ def load(path: Path) -> dict[str, object]:
 source, target = map(Path, sys.argv[1:])
 target.mkdir(exist_ok=True)
 paths = sorted(source.glob("*.png"))
-shader = Path(__file__).with_name("blur.wgsl")
+shader = Path(__file__).parent / "gpu/blur.wgsl"
 results = evalmesh.gpu_map(shader, map(load, paths), {"blurred": "picture"})
 for path, result in zip(paths, results, strict=True):
     if isinstance(result, evalmesh.Error):
