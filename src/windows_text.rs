@@ -20,16 +20,17 @@ pub(crate) fn to_utf8(mut text: impl BufRead) -> io::Result<impl BufRead> {
     Ok(Cursor::new(start).chain(text))
 }
 
-/// As [`to_utf8`], for a whole file.
+/// As [`to_utf8`], for a whole shader. Letters of a code page become U+FFFD, which WGSL allows only
+/// in comments.
 #[cfg(feature = "gpu")]
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
-    let text = io::read_to_string(to_utf8(bytes)?);
     // UTF-16 without a mark has a NUL in its first letter.
-    let is_unmarked = bytes.iter().take(2).any(|byte| *byte == 0);
-    match text {
-        Ok(text) if !is_unmarked => Ok(text),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8; save it as that")),
+    if bytes.iter().take(2).any(|byte| *byte == 0) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8; save it as that"));
     }
+    let mut text = Vec::new();
+    to_utf8(bytes)?.read_to_end(&mut text)?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 fn read_utf16(text: &mut impl Read, unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
@@ -45,6 +46,12 @@ fn read_utf16(text: &mut impl Read, unit: fn([u8; 2]) -> u16) -> io::Result<Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(feature = "gpu")]
+    #[test]
+    fn a_letter_of_a_code_page_does_not_take_the_end_of_its_line() {
+        assert_eq!(decode(b"// \xe9\nfn").unwrap(), "// \u{fffd}\nfn");
+    }
 
     #[test]
     fn every_encoding_gives_the_same_text_also_if_it_arrives_byte_by_byte() {

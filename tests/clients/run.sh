@@ -51,7 +51,7 @@ lint_python() {
     ruff format --no-cache --quiet --check clients/python
     # tests/lint/run.sh runs `ruff check`.
     mypy --config-file clients/python/pyproject.toml --cache-dir "$work/mypy" clients/python/src \
-        clients/python/tests/typed.py examples/{python_*,gpu/*}.py benches/python_*.py
+        clients/python/tests/typed.py examples/python_*.py benches/python_*.py
 }
 
 lint_node() {

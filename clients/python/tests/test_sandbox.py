@@ -100,6 +100,10 @@ def test_a_tool_that_gives_a_path_to_a_program_is_not_stale(node):
     assert checksum() != first
 
 
+def test_a_function_of_numbers_is_called(node):
+    assert evalmesh.run(CRC.with_name("queens.wasm"), ["6"], entry="queens").stdout == b"4\n"
+
+
 def test_a_trap_raises_only_with_check(node):
     assert evalmesh.run(ENDINGS, entry="trap").trap == "unreachable executed"
     with pytest.raises(evalmesh.Trap, match="unreachable") as raised:

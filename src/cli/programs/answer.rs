@@ -192,6 +192,7 @@ pub(crate) fn failure_json(failure: &Failure) -> Value {
     let cause = match &failure.evaluation {
         Some(error) => error.cause(),
         None if failure.code == exit::NO_NODE => "lost",
+        None if matches!(failure.code, exit::INPUT | exit::USAGE | exit::REFUSED) => "refused",
         None => "other",
     };
     let so_far = |bytes: &[u8]| {

@@ -51,6 +51,20 @@ impl Shader {
         false
     }
 
+    /// Checks the input that was read from `path`.
+    pub(crate) fn check_file(
+        &self,
+        request: &Request,
+        name: &str,
+        path: &str,
+    ) -> Result<(), Failure> {
+        #[cfg(feature = "gpu")]
+        if let Some(run) = &self.run {
+            run.check_input(request, name, path)?;
+        }
+        Ok(())
+    }
+
     /// Checks the inputs of a complete request against the shader, and makes buffers of its arrays.
     pub(crate) fn bind(&self, request: Request) -> Result<(Request, Conversion), Failure> {
         #[cfg(feature = "gpu")]

@@ -31,7 +31,7 @@ use crate::error::{EvalError, Refusal};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::evaluator::{Evaluated, Job};
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
-use crate::request::{Request, Slot, mounts};
+use crate::request::{Request, Slot, Source, mounts};
 use crate::thread_pool::ThreadPool;
 
 /// The platform that is named in the metadata of replies, for example `x86_64-linux`.
@@ -171,7 +171,10 @@ fn refuse_unreadable_inputs(request: &Request, entry: &Entry) -> Result<(), Refu
             "the alloc/run ABI takes standard input and no arguments".to_owned(),
         ));
     }
-    match request.inputs.keys().find(|slot| !(takes_bytes && **slot == Slot::Stdin)) {
+    // The JSON API gives every program a standard input.
+    let is_empty =
+        matches!(request.inputs.get(&Slot::Stdin), Some(Source::Payload(it)) if it.is_empty());
+    match request.inputs.keys().find(|slot| !((takes_bytes || is_empty) && **slot == Slot::Stdin)) {
         Some(Slot::Stdin) => Err(Refusal::Arguments("a call has no standard input".to_owned())),
         Some(Slot::File(path)) if !mounts::is_table(request, path) => Err(Refusal::Arguments(
             format!("this kind of module cannot read files such as `{path}`"),

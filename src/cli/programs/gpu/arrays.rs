@@ -71,6 +71,17 @@ impl GpuRun {
         Ok(())
     }
 
+    /// As [`Self::check_file`], for an input of a request.
+    pub(crate) fn check_input(
+        &self,
+        request: &Request,
+        name: &str,
+        path: &str,
+    ) -> Result<(), Failure> {
+        let Some((_, payload)) = inputs(request).find(|it| it.0 == name) else { return Ok(()) };
+        self.check_file(path, payload.bytes().map_or(&[], |it| &it[..]))
+    }
+
     /// The request for the node. There are no files if its answer is shown as it is.
     pub(crate) fn bind(&self, request: Request) -> Result<(Request, Option<OutputFiles>), Failure> {
         for text in &self.files {
@@ -79,9 +90,7 @@ impl GpuRun {
             if self.program.is_none() && bound.any(|it| it == name) {
                 return Err(super::usage_error(&format!("`{name}` has both --bind and --file")));
             }
-            if let Some((_, payload)) = inputs(&request).find(|it| it.0 == name) {
-                self.check_file(path, payload.bytes().map_or(&[], |it| &it[..]))?;
-            }
+            self.check_input(&request, name, path)?;
         }
         self.checked(request).map_err(|error| locate(&self.path, error.into()))
     }

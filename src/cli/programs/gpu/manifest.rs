@@ -53,7 +53,7 @@ struct BindingTable {
     file: Option<String>,
     u32: Option<Vec<u32>>,
     i32: Option<Vec<i32>>,
-    f32: Option<Vec<f32>>,
+    f32: Option<Vec<f64>>,
 }
 
 #[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
@@ -237,9 +237,9 @@ impl BindingTable {
         sources.extend(self.i32.iter().map(|numbers| {
             numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>()
         }));
-        sources.extend(self.f32.iter().map(|numbers| {
-            numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>()
-        }));
+        if let Some(numbers) = &self.f32 {
+            sources.push(encode_floats(numbers)?);
+        }
         let is_input = matches!(self.kind, BufferKind::Input | BufferKind::InOut);
         // An input has at most one source, and other buffers have none.
         if sources.len() > usize::from(is_input) {
@@ -307,6 +307,14 @@ impl DispatchTable {
         };
         Ok(Dispatch { entry: self.entry.clone(), groups })
     }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "rounding is meant, and overflow is checked")]
+fn encode_floats(numbers: &[f64]) -> Result<Vec<u8>, Failure> {
+    if let Some(large) = numbers.iter().find(|it| it.is_finite() && (**it as f32).is_infinite()) {
+        return Err(usage_error(&format!("{large:e} is no f32")));
+    }
+    Ok(numbers.iter().flat_map(|it| (*it as f32).to_le_bytes()).collect())
 }
 
 #[cfg(all(test, unix))]

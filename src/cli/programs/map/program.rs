@@ -101,6 +101,7 @@ impl<'a> Programs<'a> {
         request.args = self.arguments.iter().map(|argument| fill(argument, input)).collect();
         for (name, path) in self.files_of(input) {
             request = files::add_file(request, &name, &path)?;
+            self.shader.check_file(&request, &name, &path)?;
         }
         Ok(match &self.args.stdin {
             Some(path) => request.stdin(files::read(Path::new(&fill(path, input)))?),
