@@ -38,7 +38,7 @@ LEFT_OUT = {"ensurepip", "idlelib", "site-packages", "test", "tkinter", "turtled
 # Importing these costs a run nothing.
 PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "statistics", "typing")
 BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
-C_OPEN, C_WRITE = io.open, os.write
+C_OPEN, C_SEEK, C_WRITE = io.open, os.lseek, os.write
 
 
 class Library(importlib.abc.MetaPathFinder, importlib.abc.Loader):
@@ -78,12 +78,23 @@ class FileIO(io.FileIO):
             file, mode, closefd, lambda path, flags: (opener or os.open)(path, flags & ~os.O_APPEND)
         )
 
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        self.seekable()  # fails if the file is closed
+        return seek(self.fileno(), offset, whence)
+
     def write(self, data: Any) -> int:
         if not self.writable():
             return super().write(data)
         if "a" in self.mode and self.seekable():
             self.seek(0, os.SEEK_END)
         return write_all(self.fileno(), data)
+
+
+def seek(fd: int, offset: int, whence: int) -> int:
+    """From the end of a file, the C library's `lseek` reports a position and does not go there."""
+    if whence == os.SEEK_END:
+        return C_SEEK(fd, os.fstat(fd).st_size + offset, os.SEEK_SET)
+    return C_SEEK(fd, offset, whence)
 
 
 def write_all(fd: int, data: Any) -> int:
@@ -99,9 +110,10 @@ def write_all(fd: int, data: Any) -> int:
 
 
 def open_file(file: Any, mode: str = "r", buffering: int = -1, *rest: Any, **named: Any) -> Any:
-    """An `open` that uses our `FileIO` where the faster one of CPython would go wrong."""
-    chosen = python_io["open"] if "+" in mode or buffering == 0 else C_OPEN
-    return chosen(file, mode, buffering, *rest, **named)
+    """An `open` that uses our `FileIO`."""
+    # The two word their errors for a wrong mode differently.
+    is_valid = sum(map(mode.count, "rwxa")) == 1
+    return (python_io["open"] if is_valid else C_OPEN)(file, mode, buffering, *rest, **named)
 
 
 class Run:
@@ -252,7 +264,8 @@ del sys.modules["_pyio"]
 python_io.update({it.__name__: it for it in (*BUFFERS, io.BufferedReader, FileIO)})
 # Like a built-in function, a static method is not bound when a class stores it.
 vars(builtins)["open"] = vars(io)["open"] = staticmethod(open_file)
-vars(os).update(write=staticmethod(write_all), _exit=staticmethod(exit_now))
+vars(os).update(lseek=staticmethod(seek), write=staticmethod(write_all))
+vars(os).update(_exit=staticmethod(exit_now))
 # The C library would count from a moment of the build.
 vars(time).update(process_time=time.monotonic, process_time_ns=time.monotonic_ns)
 for preloaded in PRELOADED:

@@ -63,7 +63,11 @@ impl Failure {
         let bytes = |it: &Option<Payload>| {
             it.as_ref().and_then(Payload::bytes).map_or_else(Vec::new, |bytes| bytes.to_vec())
         };
-        let output = OutputSoFar { stdout: bytes(&reply.stdout), stderr: bytes(&reply.stderr) };
+        let output = OutputSoFar {
+            stdout: bytes(&reply.stdout),
+            stderr: bytes(&reply.stderr),
+            may_be_cut: false,
+        };
         Self { output: Some(Box::new(output)), ..self }
     }
 
@@ -105,6 +109,9 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The message may quote untrusted text, so control characters are escaped.
         write!(f, "evalmesh: {}", printable(&self.message))?;
+        if self.output.as_ref().is_some_and(|output| output.may_be_cut) {
+            write!(f, "; {}", OutputSoFar::CUT)?;
+        }
         self.hint.iter().try_for_each(|hint| write!(f, " (hint: {hint})"))
     }
 }

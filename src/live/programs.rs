@@ -17,9 +17,13 @@ use crate::stream::{Channel, Profile};
 pub(crate) struct OutputSoFar {
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: Vec<u8>,
+    /// Whether the end of the output at a limit could not be read.
+    pub(crate) may_be_cut: bool,
 }
 
 impl OutputSoFar {
+    pub(crate) const CUT: &str = "the output so far may be incomplete";
+
     pub(crate) fn append(&mut self, channel: Channel, bytes: &[u8]) {
         let output = if channel == Channel::Stderr { &mut self.stderr } else { &mut self.stdout };
         output.extend_from_slice(bytes);
@@ -59,12 +63,14 @@ impl Host {
         let mut cursor =
             Cursor { run: None, position: 0, credit: u32::MAX, profile: Profile::Preview };
         let mut read = 0;
-        while let Ok(Outcome::Chunks(batch)) =
-            self.operate(unanswered_name(id, limit), None, Op::Next(cursor)).await
-        {
-            if batch.pieces.is_empty() {
-                break;
-            }
+        let is_whole = loop {
+            let batch = match self.operate(unanswered_name(id, limit), None, Op::Next(cursor)).await
+            {
+                Ok(Outcome::Chunks(batch)) if !batch.pieces.is_empty() && read < MAX_PAYLOAD => {
+                    batch
+                }
+                outcome => break outcome == Ok(Outcome::Done),
+            };
             // The run of an equal call has overtaken this one.
             if batch.first != cursor.position {
                 output = OutputSoFar::default();
@@ -73,12 +79,12 @@ impl Host {
                 output.append(piece.channel, &piece.data);
                 read += piece.data.len() as u64;
             }
-            if !batch.has_more || read >= MAX_PAYLOAD {
-                break;
+            if !batch.has_more {
+                break batch.exceeded.is_none();
             }
             cursor.run = Some(batch.run);
-            cursor.position = batch.first + batch.pieces.len() as u64;
-        }
-        output
+            cursor.position = batch.first.saturating_add(batch.pieces.len() as u64);
+        };
+        OutputSoFar { may_be_cut: !is_whole, ..output }
     }
 }

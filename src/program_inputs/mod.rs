@@ -56,6 +56,7 @@ pub(crate) struct Inputs {
     /// Of the request and `files`.
     bytes: u64,
     warnings: Vec<String>,
+    links: Vec<(PathBuf, PathBuf)>,
 }
 
 struct Found {
@@ -70,6 +71,8 @@ pub(crate) struct Complete {
     pub(crate) request: Request,
     /// What was left out of directories, and why.
     pub(crate) warnings: Vec<String>,
+    /// The symlinks to files that were followed, each with its target.
+    pub(crate) links: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Inputs {
@@ -81,6 +84,7 @@ impl Inputs {
             mounts: MountTable::default(),
             bytes,
             warnings: Vec::new(),
+            links: Vec::new(),
         }
     }
 
@@ -135,6 +139,9 @@ impl Inputs {
                 }
             };
             if found.metadata.is_file() {
+                if entry.file_type().is_ok_and(|it| it.is_symlink()) {
+                    self.links.push((entry.path(), found.path.clone()));
+                }
                 self.add(found)?;
                 continue;
             }
@@ -202,11 +209,11 @@ impl Inputs {
                 Err(error) => return Err(error),
             }
         }
-        let Self { mut request, mounts, warnings, .. } = self;
+        let Self { mut request, mounts, warnings, links, .. } = self;
         if request.program.engine == Engine::Wasm && !mounts.0.is_empty() {
             request = mounts.add_to(request);
         }
-        Ok(Complete { request, warnings })
+        Ok(Complete { request, warnings, links })
     }
 }
 

@@ -35,7 +35,7 @@ fn only_links_that_stay_inside_are_followed() {
     }
     let mut inputs = inputs();
     inputs.add_directory("/x", &at("d"), Access::ReadOnly).unwrap();
-    let Complete { request, warnings } = read(inputs).unwrap();
+    let Complete { request, warnings, .. } = read(inputs).unwrap();
     let files = request.inputs.keys().filter_map(|slot| match slot {
         Slot::File(name) => Some(name.as_str()),
         _ => None,

@@ -70,6 +70,8 @@ class Interpreter(unittest.TestCase):
             ["-c", "raise SystemExit('text')"],
             ["-c", "file = open('left open', 'w'); file.write('text'); 1 / 0"],
             ["-c", "1 +"],
+            ["-c", "f = open('o', 'w'); f.write('abc'); f.seek(0); f.seek(0, 2); f.write('d')"],
+            ["-c", "f = open('o', 'a'); f.write('abc'); f.seek(0); f.truncate(); f.write('d')"],
             ["-m", "statistics"],
             ["-c", "print('x' * (3 << 20)); open('b', 'wb', 0).write(bytes(3 << 20))"],
             ["-c", "f = open('b', 'a+'); f.write('12'); f.seek(0); print(f.read()); f.write('3')"],

@@ -13,7 +13,7 @@ import {
 
 import { EvalmeshError, LimitExceeded, NodeLost, Trap, messageOf } from "./errors.js";
 import type { Input, Output, ProgramOptions } from "./programs.js";
-import { listOf, map, noteProgram, run } from "./programs.js";
+import { listOf, map, noteError, noteProgram, run } from "./programs.js";
 
 const START_MILLIS = 60_000;
 /** Subclasses come first. */
@@ -114,6 +114,7 @@ function unpack({ fields, error }: Packed): unknown {
   restoreBuffers(fields);
   if (!error) return fields;
   const Kind = ERRORS[error.index];
+  if (Kind !== Trap) noteError();
   return Object.assign(Kind ? new Kind("", error.message) : new TypeError(error.message), fields);
 }
 

@@ -5,7 +5,6 @@
  * @module
  */
 
-export { mapSync, runSync } from "./blocking.js";
 export type { Call } from "./call.js";
 export type { Answer, Options, Policy, ToolOptions } from "./definition.js";
 export { EvalmeshError, LimitExceeded, NodeLost, ProgramError, Trap } from "./errors.js";
@@ -13,4 +12,5 @@ export type { GpuArray, GpuInputs, GpuOptions, GpuResult, GpuValue } from "./gpu
 export { gpu, gpuMap } from "./gpu.js";
 export type { Input, Output, ProgramOptions } from "./programs.js";
 export { map, run } from "./programs.js";
+export { mapSync, runSync } from "./blocking.js";
 export { type StreamTool, type Tool, tool } from "./tool.js";

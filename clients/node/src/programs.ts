@@ -13,6 +13,7 @@ import {
 import { type Event, attach, bytesOf } from "./events.js";
 import { type Response, post } from "./node.js";
 import { absolute, inodes, noteUntracked } from "./paths.js";
+import { running } from "./variants.js";
 
 /** One input of `map`. Its arguments and files are added to the common ones. */
 export interface Input {
@@ -100,12 +101,18 @@ export async function run(
  * Runs a wasm program for each input, on the idle members of the fleet. Yields the outcomes in
  * order, with an error in the place of an input that has none.
  */
-export async function* map(
+export function map(
   module: string | Uint8Array,
   inputs: Iterable<Input>,
   { check, ...options }: ProgramOptions = {},
 ): AsyncGenerator<Output | EvalmeshError, void> {
-  const request = requestOf(module, options, inputs);
+  return outcomes(requestOf(module, options, inputs), check);
+}
+
+async function* outcomes(
+  request: object,
+  check?: boolean,
+): AsyncGenerator<Output | EvalmeshError, void> {
   for await (const { name, data } of events("/v1/map", request)) {
     if (name !== "result") continue;
     const { error } = data as { error?: unknown };
@@ -142,7 +149,14 @@ async function start(path: string, request: object): Promise<Response> {
   }
 }
 
+/** An error is not cached, so neither is a tool that catches it. */
+export function noteError(): void {
+  const tool = running();
+  if (tool?.isMemoised) tool.noteVolatile();
+}
+
 function asLost(error: unknown): never {
+  noteError();
   throw hasKind(error, "unavailable") ? new NodeLost("unavailable", messageOf(error)) : error;
 }
 
@@ -192,7 +206,8 @@ export function listOf(inputs: Iterable<Input>): Input[] {
 /** An input as it is now. A generator may use its buffers again for the next one. */
 function snapshot(input: Input): Input {
   if (typeof input !== "object") throw new TypeError("an input must be an object");
-  const copy = <T>(it: T) => (it instanceof Uint8Array ? new Uint8Array(it) : it);
+  const copy = <T>(it: T) =>
+    it instanceof Uint8Array || typeof it === "string" ? Buffer.from(it) : it;
   const files = byName("files", input.files, (file) => {
     if (typeof file === "string" || file instanceof Uint8Array) return copy(file);
     if (typeof file?.path === "string") return { path: absolute(file.path) };
@@ -215,6 +230,9 @@ function byName<T, U>(
 
 function outcomeOf(data: unknown, check?: boolean): Output | Trap {
   type Described = Output & { written?: { path: string; data: unknown }[]; attachments?: unknown };
+  if (!(data as Described).written) {
+    warnOnce("the node is of version 0.1, and returns no files of programs; upgrade it");
+  }
   const { written = [], ...output } = data as Described;
   delete output.attachments;
   const streams = { stdout: bytesOf(output.stdout), stderr: bytesOf(output.stderr) };
@@ -224,6 +242,7 @@ function outcomeOf(data: unknown, check?: boolean): Output | Trap {
 }
 
 function errorWithOutput(data: unknown): EvalmeshError {
+  noteError();
   const error = errorOf(data);
   const { stdout, stderr } = data as Partial<Record<Channel, unknown>>;
   if (!(error instanceof ProgramError) || !stdout) return error;

@@ -286,3 +286,39 @@ def test_the_example_blurs_a_folder_on_a_node_without_a_gpu(data, new_data):
     for node in (server, data):
         evalmesh_command("stop", "--data", node)
     assert blur("again") == ["disk", "disk"]
+
+
+@pytest.mark.parametrize(
+    ("declarations", "value", "wrong", "right"),
+    [
+        ("enable f16; alias P = u32;", "vec2f(bitcast<TEXT>(p)).x", "vec2<f16>", "f32"),
+        ("struct A { m: TEXT } struct P { a: A }", "p.a.m[1][1]", "mat2x2f", "mat2x4f"),
+        (
+            "struct A { @align(32) v: f32 } struct P { a: vec4f, TEXT b: A }",
+            "p.b.v",
+            "",
+            "@align(32)",
+        ),
+    ],
+)
+def test_what_the_compiler_would_get_wrong_is_refused(declarations, value, wrong, right):
+    text = f"""{declarations}
+        @group(0) @binding(0) var<uniform> p: P;
+        @group(0) @binding(1) var<storage, read_write> y: f32;
+        @compute @workgroup_size(1) fn main() {{ y = {value}; }}"""
+    with pytest.raises(evalmesh.Error, match=r"^shader: .*(bitcast|two rows|@align).* in line"):
+        evalmesh.gpu(text.replace("TEXT", wrong))
+    with pytest.raises(evalmesh.Error, match="it has no input"):
+        evalmesh.gpu(text.replace("TEXT", right))
+
+
+@pytest.mark.parametrize("size", ["vec2u", "vec2f"])
+def test_the_dispatch_follows_an_index_with_x_as_the_row(size):
+    text = f"""struct P {{ gain: f32, size: {size} }}
+        @group(0) @binding(0) var<uniform> p: P;
+        @group(0) @binding(1) var<storage, read_write> y: array<u32>;
+        @compute @workgroup_size(1) fn main({ID}) {{ y[id.x * u32(p.size.y) + id.y] = id.x; }}"""
+    inputs = {"p": {"gain": 1, "size": [3, 7]}}
+    same(evalmesh.gpu(text, inputs, {"y": (3, 7)})["y"], np.indices((3, 7), np.uint32)[0])
+    with pytest.raises(evalmesh.Error, match="give a `grid`"):
+        evalmesh.gpu(text, inputs, {"y": (7, 3)})

@@ -7,7 +7,7 @@ import pickle
 from pathlib import Path
 
 import pytest
-from support import ROOT, evalmesh_command
+from support import ROOT, evalmesh_command, ran
 
 import evalmesh
 from evalmesh import Input
@@ -102,6 +102,24 @@ def test_a_tool_that_gives_a_path_to_a_program_is_not_stale(node):
 
 def test_a_function_of_numbers_is_called(node):
     assert evalmesh.run(CRC.with_name("queens.wasm"), ["6"], entry="queens").stdout == b"4\n"
+
+
+def test_a_tool_that_catches_a_limit_is_not_cached(node):
+    @evalmesh.tool(pure=True, version=1)
+    def attempt(module):
+        ran.append(1)
+        [error] = evalmesh.map(module, [Input()], entry="grow", memory=1 << 20)
+        return error.limit
+
+    assert [attempt(ENDINGS.read_bytes()) for _ in "ab"] == ["memory", "memory"]
+    assert len(ran) == 2
+
+
+def test_a_map_takes_its_arguments_when_it_is_called(node):
+    files = {"a": "123456789"}
+    outputs = evalmesh.map(CRC, [Input(["a"])], files=files)
+    files["a"] = "other"
+    assert next(outputs).stdout.startswith(b"e3069283")
 
 
 def test_a_trap_raises_only_with_check(node):

@@ -27,7 +27,7 @@ use crate::request::{Engine, Request};
 pub(crate) struct Mounts {
     /// Outer ones come first.
     dirs: Vec<Mount>,
-    /// The contents that the program was given, by their real paths.
+    /// The contents that the program was given, by their real paths and those of their symlinks.
     given: BTreeMap<PathBuf, Bytes>,
     files: Vec<NamedFile>,
     /// When the program's inputs were read. `None` if it has not run now.
@@ -150,6 +150,11 @@ impl Mounts {
             self.given.insert(path.to_owned(), bytes.clone());
             Ok(bytes)
         })?;
+        for (link, target) in complete.links {
+            if let Some(bytes) = self.given.get(&target).cloned() {
+                self.given.insert(link, bytes);
+            }
+        }
         for warning in &complete.warnings {
             note!("evalmesh: {}", printable(warning));
         }
@@ -199,7 +204,7 @@ impl Mounts {
         own_files: &[NamedFile],
     ) -> Result<usize, Failure> {
         let removed = self.originals(answer.reply.removed_inputs().iter().map(String::as_str));
-        let replaced = self.originals(answer.reply.written_files().map(|file| file.path.as_str()));
+        let rewritten = self.originals(answer.reply.written_files().map(|file| file.path.as_str()));
         let (mut targets, mut unwritten, mut withheld) = (Vec::new(), 0, 0);
         // Such a program has left its files half written.
         let has_trapped = matches!(answer.reply.status, Status::Trap(_));
@@ -230,7 +235,7 @@ impl Mounts {
             let content = file.data.bytes().map(|bytes| &bytes[..]).filter(|it| !it.is_empty());
             let equal = removed
                 .iter()
-                .chain(&replaced)
+                .chain(&rewritten)
                 .filter(|it| content.is_some() && it.content == content);
             let moved_from = equal.map(|it| it.path.as_path()).collect();
             targets.push(Target { dir, name, file, replaces, moved_from });
@@ -267,7 +272,8 @@ impl Mounts {
         }
         // These inputs are not kept in memory, so their times must do.
         if let (Some(started), Ok(path)) = (self.started, dir.join(name).canonicalize())
-            && (self.is_for_shader || own_files.iter().any(|file| file.path == path))
+            && (self.is_for_shader
+                || self.files.iter().chain(own_files).any(|file| file.path == path))
             && let Ok(modified) = path.metadata().and_then(|it| it.modified())
             && modified > started
             && modified.elapsed().is_ok()
@@ -292,9 +298,7 @@ impl Mounts {
 
     /// What the program was given from `dir/name`.
     fn given_at(&self, dir: &Path, name: &str) -> Option<&[u8]> {
-        // The file may be gone by now, or be a symlink to the one that was read.
-        let paths = [dir.canonicalize().map(|dir| dir.join(name)), dir.join(name).canonicalize()];
-        paths.iter().flatten().find_map(|path| Some(&self.given.get(path)?[..]))
+        Some(self.given.get(&dir.canonicalize().ok()?.join(name))?)
     }
 
     fn originals<'a>(&self, names: impl Iterator<Item = &'a str>) -> Vec<Original<'_>> {

@@ -162,6 +162,7 @@ async fn collect(mut events: impl Stream<Item = Event<Chunk, Timed>> + Unpin) ->
             Some(Event::Chunk(chunk)) => seen.append(chunk.channel, &chunk.data),
             Some(Event::End(Err(mut failure))) => {
                 if failure.output.as_ref().is_none_or(|kept| kept.is_empty()) {
+                    seen.may_be_cut = failure.output.as_ref().is_some_and(|kept| kept.may_be_cut);
                     failure.output = Some(Box::new(seen));
                 }
                 return Err(failure);

@@ -45,8 +45,8 @@ impl Shader {
     /// Whether [`Self::bind`] needs the bytes of this input, and not only its digest.
     pub(crate) fn reads(&self, input: &[u8]) -> bool {
         #[cfg(feature = "gpu")]
-        if self.run.is_some() {
-            return crate::evaluator::gpu::arrays::npy::is_npy(input);
+        if let Some(run) = &self.run {
+            return run.reads(input);
         }
         false
     }

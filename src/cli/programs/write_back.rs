@@ -115,8 +115,8 @@ fn stage_and_rename(
         return Err(WriteError::Changed { path: target.path(), written: 0 });
     }
     for (written, (path, (target, temporary))) in staged.into_iter().enumerate() {
-        // Thousands of renames take long enough for an edit.
-        if !target.may_replace(&path) {
+        // Thousands of renames take long enough for an edit. A symlink's target may be one of them.
+        if !path.is_symlink() && !target.may_replace(&path) {
             return Err(WriteError::Changed { path: target.path(), written });
         }
         // A rename leaves the targets of symlinks and hard links untouched.
@@ -168,6 +168,9 @@ impl Target<'_> {
         if old.as_ref().is_some_and(fs::Metadata::is_dir) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
+        // A symlink that the program has read stands for its target.
+        let old =
+            if matches!(self.replaces, Replaces::Only(_)) { path.metadata().ok() } else { old };
         let old = old.filter(fs::Metadata::is_file).map(|old| old.permissions());
         if old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
             && has_content(path, self.bytes())
@@ -203,8 +206,7 @@ impl Target<'_> {
 
     /// A new file has the mode of the one that was renamed. Others gain no access to its content.
     fn inherited(&self, old: Option<fs::Permissions>) -> Option<fs::Permissions> {
-        let moved =
-            self.moved_from.iter().flat_map(|path| path.metadata()).map(|it| it.permissions());
+        let moved = self.moved_from.iter().flat_map(|path| self.effective_permissions(path));
         #[cfg(unix)]
         let narrow = |own: fs::Permissions, moved: fs::Permissions| {
             use std::os::unix::fs::PermissionsExt;
@@ -214,6 +216,28 @@ impl Target<'_> {
         #[cfg(not(unix))]
         let narrow = |own, _| own;
         old.into_iter().chain(moved).reduce(narrow)
+    }
+
+    /// Those of a file that is moved here, less what the directories that it leaves have denied.
+    fn effective_permissions(&self, moved: &Path) -> io::Result<fs::Permissions> {
+        let own = moved.metadata()?.permissions();
+        #[cfg(unix)]
+        let own = {
+            use std::os::unix::fs::PermissionsExt;
+
+            let mut mode = own.mode();
+            let target = self.path();
+            for left in moved.ancestors().skip(1).take_while(|it| !target.starts_with(it)) {
+                let may_search = left.metadata()?.permissions().mode();
+                for (search, all) in [(0o010, 0o070), (0o001, 0o007)] {
+                    if may_search & search == 0 {
+                        mode &= !all;
+                    }
+                }
+            }
+            fs::Permissions::from_mode(mode)
+        };
+        Ok(own)
     }
 
     /// For an executable file, sets the execute bit wherever the read bit is set.
@@ -312,6 +336,19 @@ mod tests {
         assert_eq!(fs::read(elsewhere.join("kept")).unwrap(), b"old");
         assert_eq!(fs::read_dir(&elsewhere).unwrap().count(), 1);
         assert_eq!(fs::read_dir(dir.join("a")).unwrap().count(), 1, "nothing is left behind");
+    }
+
+    #[test]
+    fn a_link_is_written_beside_its_target_and_stays_as_private() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let root = tempfile::tempdir().unwrap();
+        let [file, link] = ["a", "b"].map(|name| root.path().join(name));
+        fs::write(&file, "old").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+        symlink(&file, &link).unwrap();
+        write(root.path(), &["a", "b"].map(|name| (name, Replaces::Only(b"old")))).unwrap();
+        assert_eq!(link.symlink_metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
 
     #[test]

@@ -88,7 +88,19 @@ pub(super) struct EntryPoint {
     pub(super) own_index: Option<OwnIndex>,
 }
 
-/// A sum of multiples of x, y and z, by the number of factors that each is multiplied with. For
-/// `id.y * width + id.x` they are 0, 1 and none.
+/// A sum of multiples of x, y and z, by the factors that each is multiplied with. For
+/// `id.y * width + id.x`, x has no factor, y has one, and z is `None`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct OwnIndex(pub(super) [Option<Vec<Factor>>; 3]);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct OwnIndex(pub(super) [Option<u8>; 3]);
+pub(super) enum Factor {
+    Constant(u32),
+    /// The number of 32 bits at this byte of a buffer.
+    Input {
+        group: u32,
+        binding: u32,
+        offset: u32,
+        is_float: bool,
+    },
+}

@@ -243,6 +243,11 @@ impl Node {
         let state = self.inner.placement.state();
         match state.dispatcher.workers().find(|(node, ..)| Some(*node) == only) {
             Some((_, offer, _)) if let Some(refusal) = need.unmet_by(offer) => refusal.into(),
+            // A peer that is lost stays listed only while it has tasks.
+            Some((node, offer, 0)) if offer.jobs == 0 => {
+                Refusal::WorkerUnavailable(format!("the node {} shares no jobs", node.short()))
+                    .into()
+            }
             _ => EvalError::peer_absent(&only.map(|node| node.short()).unwrap_or_default()),
         }
     }

@@ -188,8 +188,8 @@ impl Node {
 
 /// How much of a name stands for the request. The rest stands for the limit.
 const REQUEST_BYTES: usize = 24;
-/// A caller reads the output as soon as it has its error.
-const KEEP_TIME: Duration = Duration::from_secs(20);
+/// A caller reads the output as soon as it has its error, unless its own reader has paused.
+const KEEP_TIME: Duration = Duration::from_mins(5);
 /// These two bound what is kept besides the output that has ended last.
 const MAX_ENDED_BYTES: u64 = 256 * 1024 * 1024;
 const MAX_ENDED: usize = 1024;

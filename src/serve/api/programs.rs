@@ -16,6 +16,7 @@ use super::{ApiError, Responded};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
+use crate::live::OutputSoFar;
 use crate::placement::Place;
 use crate::program_inputs::{Complete, FileCache, Inputs, file_name, inner_name};
 use crate::reply::{Payload, Status};
@@ -88,7 +89,7 @@ impl Programs {
             Some(name) => self.host.place_named(name).await?,
             None => Place::Here,
         };
-        let Complete { request, warnings } = self.blocking(|it| it.request(asked)).await?;
+        let Complete { request, warnings, .. } = self.blocking(|it| it.request(asked)).await?;
         let events = self.host.ask(request.clone()).place(place).stream();
         let request = Arc::new(request);
         let events = events.then(move |event| {
@@ -120,7 +121,7 @@ impl Programs {
     pub(super) async fn map(self: Arc<Self>, mut asked: Asked) -> Responded {
         let inputs = std::mem::take(&mut asked.inputs);
         let place = self.host.place_named(asked.on.as_deref().unwrap_or("anywhere")).await?;
-        let Complete { request, warnings } = self.blocking(|it| it.request(asked)).await?;
+        let Complete { request, warnings, .. } = self.blocking(|it| it.request(asked)).await?;
         let host = self.host.clone();
         let start = move |input| Arc::clone(&self).job(request.clone(), input, place);
         let results = host.in_order(inputs, start, |error| Err(error.into()));
@@ -180,9 +181,9 @@ impl Programs {
         for (name, path) in outer_first {
             inputs.add_directory(&name, path, Access::ReadOnly)?;
         }
-        let Complete { request, warnings } = self.read(inputs)?;
+        let complete = self.read(inputs)?;
         let input = Input { args: asked.args, stdin: asked.stdin, files: asked.files };
-        Ok(Complete { request: self.with_input(request, input)?, warnings })
+        Ok(Complete { request: self.with_input(complete.request, input)?, ..complete })
     }
 
     fn with_input(&self, mut request: Request, input: Input) -> Result<Request, ApiError> {
@@ -225,7 +226,11 @@ impl Programs {
             Err(error) => error,
         };
         let output = self.host.output_so_far(request.clone(), &error).await;
+        let message = error.to_string();
         let mut described = ApiError::from(error).program_json();
+        if output.may_be_cut {
+            described["message"] = format!("{message}; {}", OutputSoFar::CUT).into();
+        }
         described["stdout"] = writer.bytes(output.stdout.into());
         described["stderr"] = writer.bytes(output.stderr.into());
         Err(described)

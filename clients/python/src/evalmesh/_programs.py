@@ -7,7 +7,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
-from . import _node
+from . import _node, _variants
 from ._errors import Error, NodeLost, ProgramError, Trap, Unavailable, from_json, warn_once
 from ._http import Connection, finish
 from ._paths import absolute, inodes, note_untracked
@@ -122,12 +122,16 @@ def map(
     request = _request(module, args, env, files, dirs)
     request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
     request["inputs"] = _inputs(inputs)
+    return _map(request, check)
+
+
+def _map(request: dict[str, Any], check: bool) -> Iterator[Output | Error]:
     with contextlib.closing(finish(_start("/v1/map", request, blocking=True))) as response:
         while result := finish(_next_result(response, check)):
             yield result
 
 
-async def amap(
+def amap(
     module: Module,
     inputs: Iterable[Input],
     args: Sequence[str] = (),
@@ -147,6 +151,10 @@ async def amap(
     request = _request(module, args, env, files, dirs)
     request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
     request["inputs"] = _inputs(inputs)
+    return _amap(request, check)
+
+
+async def _amap(request: dict[str, Any], check: bool) -> AsyncIterator[Output | Error]:
     with contextlib.closing(await _start("/v1/map", request, blocking=False)) as response:
         while result := await _next_result(response, check):
             yield result
@@ -157,7 +165,11 @@ async def start(path: str, request: dict[str, Any], blocking: bool) -> Connectio
     try:
         return await _node.post(path, request, blocking)
     except Unavailable as error:
-        raise NodeLost(str(error)) from error
+        raise _noted(NodeLost(str(error))) from error
+    except Error as error:
+        if error.kind != "invalid":
+            _noted(error)
+        raise
 
 
 async def _start(route: str, request: dict[str, Any], blocking: bool) -> Connection:
@@ -187,7 +199,7 @@ async def next_event(response: Connection) -> tuple[str, Any]:
         try:
             name, data = await response.event()
         except Unavailable as error:
-            raise NodeLost(str(error)) from error
+            raise _noted(NodeLost(str(error))) from error
         if name == "error":
             raise _error(data)
         if name == "end":
@@ -240,12 +252,21 @@ def _outcome(data: dict[str, Any], check: bool) -> Output | Trap:
         trap = Trap(f"trap: {data['trap']}", "trap")
         trap.stdout, trap.stderr = stdout, stderr
         return trap
+    if "written" not in data:
+        warn_once("the node is of version 0.1, and returns no files of programs; upgrade it")
     files = {file["path"]: untag(file["data"]) for file in data.get("written", ())}
     return Output(data["status"], data["trap"], stdout, stderr, data["origin"], data["id"], files)
 
 
+def _noted(error: Error) -> Error:
+    """An error is not cached, so neither is a tool that catches it."""
+    if run := _variants.running():
+        run.note_volatile()
+    return error
+
+
 def _error(data: dict[str, Any]) -> Error:
-    error = from_json(data)
+    error = _noted(from_json(data))
     if isinstance(error, ProgramError) and "stdout" in data:
         error.stdout, error.stderr = untag(data["stdout"]), untag(data["stderr"])
     return error

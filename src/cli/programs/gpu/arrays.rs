@@ -53,10 +53,20 @@ impl GpuRun {
             && !self.files.iter().any(|it| it.split('=').next() == Some("stdin"))
     }
 
-    /// Refuses a file whose name promises numbers that the shader would not see. A program that is
-    /// described in full takes any bytes.
-    pub(crate) fn check_file(&self, path: &str, content: &[u8]) -> Result<(), Failure> {
-        if self.program.is_some() || npy::is_npy(content) {
+    /// Whether the checks of its inputs need their bytes.
+    pub(crate) fn reads(&self, input: &[u8]) -> bool {
+        self.program.is_none() || npy::is_npy(input)
+    }
+
+    /// Otherwise the program is described in full, and takes any bytes.
+    fn is_of_arrays(&self, request: &Request) -> bool {
+        self.program.is_none()
+            || request.payloads().filter_map(Payload::bytes).any(|it| npy::is_npy(it))
+    }
+
+    /// Refuses a file whose name promises numbers that the shader would not see.
+    pub(crate) fn check_file(path: &str, content: &[u8]) -> Result<(), Failure> {
+        if npy::is_npy(content) {
             return Ok(());
         }
         let extension = Path::new(path).extension().unwrap_or_default();
@@ -79,16 +89,29 @@ impl GpuRun {
         path: &str,
     ) -> Result<(), Failure> {
         let Some((_, payload)) = inputs(request).find(|it| it.0 == name) else { return Ok(()) };
-        self.check_file(path, payload.bytes().map_or(&[], |it| &it[..]))
+        if !self.is_of_arrays(request) {
+            return Ok(());
+        }
+        Self::check_file(path, payload.bytes().map_or(&[], |it| &it[..]))
     }
 
     /// The request for the node. There are no files if its answer is shown as it is.
     pub(crate) fn bind(&self, request: Request) -> Result<(Request, Option<OutputFiles>), Failure> {
-        for text in &self.files {
+        for (index, text) in self.files.iter().enumerate() {
             let (name, path) = text.split_once('=').unwrap_or((text, text));
             let mut bound = self.buffers.iter().map(|spec| spec.binding.name.as_str());
             if self.program.is_none() && bound.any(|it| it == name) {
                 return Err(super::usage_error(&format!("`{name}` has both --bind and --file")));
+            }
+            let is_repeated =
+                self.files[..index].iter().any(|it| it.split('=').next() == Some(name));
+            let is_bound = self
+                .buffers
+                .iter()
+                .any(|it| it.bytes.is_some() && it.binding.name.as_str() == name)
+                && !super::is_manifest(&self.path);
+            if (is_repeated || is_bound) && self.is_of_arrays(&request) {
+                return Err(super::usage_error(&format!("the buffer `{name}` is given twice")));
             }
             self.check_input(&request, name, path)?;
         }
@@ -212,6 +235,17 @@ fn pack_for_manifest(
         let variable = interface.at(binding)?;
         if let value @ Value::Array(_) = value_of(variable, binding.name.as_str(), payload)? {
             let (buffer, elements) = variable.pack(&[(&variable.name, &value)])?;
+            // A manifest sizes its outputs and dispatches by bytes, and would count the padding.
+            if variable.elements_in(buffer.len())?.iter().product::<usize>()
+                != elements.iter().product::<usize>()
+            {
+                return Err(variable
+                    .refuse(
+                        binding.name.as_str(),
+                        "a manifest needs an even number of `f16`: pad the array",
+                    )
+                    .into());
+            }
             *payload = buffer;
             shapes.insert(index, elements);
         }

@@ -197,8 +197,8 @@ fn from_options(path: &Path, entry: Option<String>, args: &GpuArgs) -> Result<Gp
         files: Vec::new(),
     };
     for (text, spec) in args.binds.iter().zip(&run.buffers) {
-        if let Some(content) = &spec.bytes {
-            run.check_file(text, content)?;
+        if let (None, Some(content)) = (&run.program, &spec.bytes) {
+            GpuRun::check_file(text, content)?;
         }
     }
     Ok(run)

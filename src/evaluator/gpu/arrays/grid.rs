@@ -5,7 +5,7 @@
 
 use super::{Bound, count, show};
 use crate::error::Refusal;
-use crate::evaluator::gpu::interface::{EntryPoint, OwnIndex};
+use crate::evaluator::gpu::interface::{EntryPoint, Factor, OwnIndex};
 
 /// How many invocations run. Lists are in the order x, y, z.
 #[derive(Debug, Clone, Default)]
@@ -19,7 +19,8 @@ pub(crate) enum Grid {
     Workgroups(Vec<usize>),
 }
 
-const NOT_OWN: &str = "the shader is not seen to write just one element for each invocation";
+const NOT_OWN: &str =
+    "the shader is not seen to write just one element of this shape in each invocation";
 const ADVICE: &str = "give a `grid`: the invocations in x, y and z, or the array to cover";
 
 impl Grid {
@@ -60,7 +61,7 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
     };
     let name = &first.variable.name;
     let refuse = |why: &str| Err(first.variable.refuse(name, &format!("{why}; {ADVICE}")));
-    let Some(OwnIndex(factors)) = entry.own_index else {
+    let Some(OwnIndex(factors)) = &entry.own_index else {
         // Further workgroups would only repeat the work of the first.
         if !entry.takes_ids && !bound.iter().any(is_atomic) {
             return Ok(vec![1]);
@@ -68,25 +69,61 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
         return refuse(NOT_OWN);
     };
     let grid = covering(entry, first)?;
-    let has_each_axis = (0..3).all(|axis| factors[axis].is_some() == (axis < grid.len()));
-    if !has_each_axis || !factors.contains(&Some(0)) {
-        return refuse(NOT_OWN);
-    }
-    // Axes of the same length may be swapped.
-    let is_in_order = |outer: usize| {
-        (0..outer).all(|inner| factors[inner] < factors[outer] || grid[inner] == grid[outer])
-    };
-    if !(0..grid.len()).all(is_in_order) {
-        return refuse(
-            "the shader is not seen to take x as its last axis, and y as the one before",
-        );
-    }
     for other in bound.iter().filter(|it| it.variable.is_writable) {
         if covering(entry, other)? != grid {
             return refuse(&format!("the output `{}` has another shape", other.variable.name));
         }
     }
-    Ok(grid)
+    along_strides(factors, &grid, bound).map_or_else(|| refuse(NOT_OWN), Ok)
+}
+
+/// Gives each of x, y and z the length of the axis along which it steps. `lengths` begins with the
+/// innermost axis. `None` unless the index then reaches each element once.
+fn along_strides(
+    factors: &[Option<Vec<Factor>>; 3],
+    lengths: &[usize],
+    bound: &[Bound<'_>],
+) -> Option<Vec<usize>> {
+    let mut strides = Vec::new();
+    for (direction, factors) in factors.iter().enumerate() {
+        let Some(factors) = factors else { continue };
+        let stride = factors
+            .iter()
+            .try_fold(1_usize, |stride, it| stride.checked_mul(value_of(*it, bound)?))?;
+        strides.push((stride, factors.len(), direction));
+    }
+    // Around an axis of length 1 the strides are equal, and the outer one has more factors.
+    strides.sort_unstable();
+    let is_ambiguous = strides.windows(2).any(|it| (it[0].0, it[0].1) == (it[1].0, it[1].1));
+    if is_ambiguous || strides.len() != lengths.len() {
+        return None;
+    }
+    let mut grid = vec![1; 3];
+    for (axis, (stride, _, direction)) in strides.into_iter().enumerate() {
+        if stride != count(&lengths[..axis]) {
+            return None;
+        }
+        grid[direction] = lengths[axis];
+    }
+    Some(grid)
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is checked")]
+fn value_of(factor: Factor, bound: &[Bound<'_>]) -> Option<usize> {
+    match factor {
+        Factor::Constant(value) => Some(value as usize),
+        Factor::Input { group, binding, offset, is_float } => {
+            let buffer = bound
+                .iter()
+                .find(|it| (it.variable.group, it.variable.binding) == (group, binding))?;
+            let bytes = *buffer.content.as_ref()?.bytes()?.get(offset as usize..)?.first_chunk()?;
+            if !is_float {
+                return Some(u32::from_le_bytes(bytes) as usize);
+            }
+            let float = f32::from_le_bytes(bytes);
+            (float > 0.0 && float.fract() == 0.0).then_some(float as usize)
+        }
+    }
 }
 
 /// One invocation for each element. The last axis, along which elements are adjacent, is x.

@@ -276,6 +276,9 @@ fn output_elements(
         {
             refuse(&format!("it has {len} bytes, the shader's type {}", variable.bytes))
         }
+        Some(Extent::Bytes(len)) if !len.is_multiple_of(4) => {
+            refuse("its bytes must be a multiple of 4; for an odd number of `f16`, give a shape")
+        }
         Some(Extent::Bytes(len)) => variable.elements_in(*len),
         Some(Extent::Shape(shape)) => variable.elements_of_output(shape),
         Some(extent @ (Extent::Like(name) | Extent::SameSize(name))) => {

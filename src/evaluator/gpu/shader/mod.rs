@@ -14,6 +14,7 @@
 mod barriers;
 mod cost;
 mod describe;
+mod miscompiled;
 mod nesting;
 mod operands;
 mod portable;

@@ -6,6 +6,7 @@ use naga::compact::{KeepUnused, compact};
 use naga::valid::{Capabilities, ModuleInfo, ValidationFlags, Validator};
 use naga::{Module, ScalarKind, ShaderStage, Span};
 
+use super::miscompiled::{self, Fault};
 use super::{check_nesting, internal_error, truncate_for_error};
 use crate::error::Refusal;
 
@@ -38,6 +39,9 @@ impl Source {
             module = parse(&text)?;
         }
         let info = validate(&module, &text, features)?;
+        if let Some(Fault { why, span }) = miscompiled::find(&module, &info, &text) {
+            return Err(refusal(why, Some(span.location(&text))));
+        }
         Ok(Self { text, module, info })
     }
 

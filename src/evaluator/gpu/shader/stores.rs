@@ -3,26 +3,33 @@
 //! Only then does a dispatch follow from the shape of an output. The index of each store must be a
 //! sum such as `id.y * width + id.x`. Whatever is not understood counts as another index.
 
+use std::array::from_fn;
+
 use naga::valid::{GlobalUse, ModuleInfo};
 use naga::{
-    BinaryOperator, Binding, BuiltIn, EntryPoint, Expression, Function, Handle, Module, Statement,
-    TypeInner,
+    BinaryOperator, Binding, BuiltIn, EntryPoint, Expression, Function, Handle, Literal, Module,
+    ResourceBinding, Scalar, Statement, Type, TypeInner,
 };
 
 use super::operands;
-use crate::evaluator::gpu::interface::OwnIndex;
+use crate::evaluator::gpu::interface::{Factor, OwnIndex};
 
 /// What is known of a number.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Term {
-    /// It is the same in all invocations, and a product of so many factors.
-    Common(u8),
+    /// The structure or array of this type, at this byte of a buffer.
+    Part(ResourceBinding, Handle<Type>, u32),
+    /// A product that is the same in all invocations.
+    Common(Vec<Factor>),
     Index(OwnIndex),
     Unknown,
 }
 
 /// The components of a vector. Those of anything else are all equal.
 type Terms = [Term; 4];
+
+const UNKNOWN: Terms = [const { Term::Unknown }; 4];
+const MAX_FACTORS: usize = 8;
 
 /// The form that the indices of all stores into buffers have, if there is one.
 pub(super) fn own_index(
@@ -32,7 +39,7 @@ pub(super) fn own_index(
 ) -> Option<OwnIndex> {
     let expressions = &entry.function.expressions;
     // Operands come before their users.
-    let mut terms = Vec::new();
+    let mut terms: Vec<Terms> = Vec::new();
     for (_, expression) in expressions.iter() {
         terms.push(evaluate(module, entry, expression, &terms));
     }
@@ -47,7 +54,7 @@ pub(super) fn own_index(
                 expressions[pointer]
             {
                 if let Expression::Access { index, .. } = expressions[pointer] {
-                    outermost = Some(terms[index.index()][0]);
+                    outermost = Some(terms[index.index()][0].clone());
                 } else if !is_last_member(module, &entry.function, pointer) {
                     outermost = None;
                 }
@@ -71,7 +78,7 @@ pub(super) fn own_index(
         _ => {}
     });
     indices.dedup();
-    if let [only] = indices[..] { only } else { None }
+    if let [only] = &indices[..] { only.clone() } else { None }
 }
 
 /// Whether this is the last member of a variable. No other one can hold its elements.
@@ -90,59 +97,104 @@ fn evaluate(
     expression: &Expression,
     known: &[Terms],
 ) -> Terms {
-    let of = |operand: Handle<Expression>| known[operand.index()];
+    let of = |operand: Handle<Expression>| &known[operand.index()];
     if let Some(Binding::BuiltIn(builtin)) = binding(module, &entry.function, expression) {
         let is_id = *builtin == BuiltIn::GlobalInvocationId
             || (*builtin == BuiltIn::WorkGroupId && entry.workgroup_size == [1; 3]);
-        let plain = |axis| Term::Index(OwnIndex([0, 1, 2].map(|it| (it == axis).then_some(0))));
-        return if is_id { std::array::from_fn(plain) } else { [Term::Unknown; 4] };
+        let plain = |axis| Term::Index(OwnIndex([0, 1, 2].map(|it| (it == axis).then(Vec::new))));
+        return if is_id { from_fn(plain) } else { UNKNOWN };
     }
-    let term = match *expression {
-        Expression::Literal(_) | Expression::Constant(_) | Expression::ArrayLength(_) => {
-            Term::Common(1)
+    let all = |term: &Term| from_fn(|_| term.clone());
+    match *expression {
+        Expression::Literal(_) => all(&constant(expression)),
+        Expression::Constant(it) => {
+            all(&constant(&module.global_expressions[module.constants[it].init]))
         }
-        Expression::GlobalVariable(it) if module.global_variables[it].binding.is_some() => {
-            Term::Common(1)
+        Expression::GlobalVariable(it) => {
+            let variable = &module.global_variables[it];
+            variable.binding.map_or(UNKNOWN, |buffer| in_buffer(module, buffer, variable.ty, 0))
         }
         // A cast to `bool` or `f16` gives several ids the same value.
         Expression::Load { pointer: operand }
-        | Expression::As { expr: operand, convert: None | Some(4), .. } => {
-            return of(operand);
-        }
-        Expression::AccessIndex { base, index } => of(base)[index.min(3) as usize],
+        | Expression::As { expr: operand, convert: Some(4), .. } => of(operand).clone(),
+        Expression::AccessIndex { base, index } => match of(base)[index.min(3) as usize] {
+            Term::Part(buffer, ty, offset) => match module.types[ty].inner {
+                TypeInner::Struct { ref members, .. } => {
+                    let member = &members[index as usize];
+                    in_buffer(module, buffer, member.ty, offset.saturating_add(member.offset))
+                }
+                TypeInner::Array { base, stride, .. } => in_buffer(
+                    module,
+                    buffer,
+                    base,
+                    offset.saturating_add(stride.saturating_mul(index)),
+                ),
+                _ => UNKNOWN,
+            },
+            ref component => all(component),
+        },
         Expression::Swizzle { vector, pattern, .. } => {
-            return pattern.map(|it| of(vector)[it as usize]);
+            pattern.map(|it| of(vector)[it as usize].clone())
         }
         Expression::Compose { ty, ref components } => match module.types[ty].inner {
             TypeInner::Vector { size, .. } if size as usize == components.len() => {
-                return std::array::from_fn(|at| {
-                    components.get(at).map_or(Term::Unknown, |it| of(*it)[0])
-                });
+                from_fn(|at| components.get(at).map_or(Term::Unknown, |it| of(*it)[0].clone()))
             }
-            _ => Term::Unknown,
+            _ => UNKNOWN,
         },
         Expression::Binary { op, left, right } => {
-            return std::array::from_fn(|at| combine(op, of(left)[at], of(right)[at]));
+            from_fn(|at| combine(op, &of(left)[at], &of(right)[at]))
         }
-        _ => Term::Unknown,
-    };
-    [term; 4]
+        _ => UNKNOWN,
+    }
 }
 
-fn combine(op: BinaryOperator, left: Term, right: Term) -> Term {
+fn constant(expression: &Expression) -> Term {
+    let value = match *expression {
+        Expression::Literal(Literal::U32(value)) => value,
+        Expression::Literal(Literal::I32(value)) => value.cast_unsigned(),
+        _ => return Term::Unknown,
+    };
+    Term::Common(vec![Factor::Constant(value)])
+}
+
+fn in_buffer(module: &Module, buffer: ResourceBinding, ty: Handle<Type>, offset: u32) -> Terms {
+    let ResourceBinding { group, binding } = buffer;
+    let (scalar, steps) = match module.types[ty].inner {
+        TypeInner::Scalar(scalar) if scalar.width == 4 => (scalar, [0; 4]),
+        TypeInner::Vector { scalar, .. } if scalar.width == 4 => (scalar, [0, 4, 8, 12]),
+        _ => return from_fn(|_| Term::Part(buffer, ty, offset)),
+    };
+    let is_float = scalar == Scalar::F32;
+    steps.map(|step| {
+        Term::Common(vec![Factor::Input {
+            group,
+            binding,
+            offset: offset.saturating_add(step),
+            is_float,
+        }])
+    })
+}
+
+fn combine(op: BinaryOperator, left: &Term, right: &Term) -> Term {
     use BinaryOperator::{Add, Multiply};
     use Term::*;
+    // Repeated squares would double the list each time.
+    let has_room = |one: &Vec<_>, other: &Vec<_>| one.len() + other.len() <= MAX_FACTORS;
     match (op, left, right) {
-        (Multiply, Common(left), Common(right)) => Common(left.saturating_add(right)),
-        (_, Common(_), Common(_)) => Common(1),
+        (Multiply, Common(left), Common(right)) if has_room(left, right) => {
+            Common([&left[..], right].concat())
+        }
         (Multiply, Index(OwnIndex(axes)), Common(more))
-        | (Multiply, Common(more), Index(OwnIndex(axes))) => {
-            Index(OwnIndex(axes.map(|factors| Some(factors?.saturating_add(more)))))
+        | (Multiply, Common(more), Index(OwnIndex(axes)))
+            if axes.iter().flatten().all(|factors| has_room(factors, more)) =>
+        {
+            Index(OwnIndex(from_fn(|axis| Some([axes[axis].as_deref()?, more].concat()))))
         }
         (Add, Index(OwnIndex(left)), Index(OwnIndex(right)))
             if (0..3).all(|axis| left[axis].is_none() || right[axis].is_none()) =>
         {
-            Index(OwnIndex(std::array::from_fn(|axis| left[axis].or(right[axis]))))
+            Index(OwnIndex(from_fn(|axis| left[axis].as_ref().or(right[axis].as_ref()).cloned())))
         }
         _ => Unknown,
     }
