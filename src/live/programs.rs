@@ -29,8 +29,8 @@ impl OutputSoFar {
         output.extend_from_slice(bytes);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.stdout.is_empty() && self.stderr.is_empty()
+    pub(crate) fn bytes(&self) -> usize {
+        self.stdout.len() + self.stderr.len()
     }
 }
 

@@ -75,6 +75,7 @@ fn a_file_that_was_hidden_from_the_program_or_is_half_written_replaces_none() {
         ("run --dir d --file d/a=other --entry exit", "", 125),
         ("map --dir d --file d/a={} --entry exit", "::: other", 1),
         ("run --dir d --dir-ro lib=d --entry exit", "", 125),
+        ("run --dir-ro x=d --file d/b=other --output-dir . --entry exit", "", 125),
         ("run --file d/a --output-dir . --entry trap", "", 134),
     ] {
         let args: Vec<_> =

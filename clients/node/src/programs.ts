@@ -86,9 +86,16 @@ export async function run(
   } catch (error) {
     if (!(error instanceof ProgramError)) throw error;
     // A node that is lost cannot say what the program had written.
-    if (error.stdout.length + error.stderr.length === 0) {
+    // At a timeout it may have found the shorter output of an earlier call.
+    const isTimeout = "limit" in error && error.limit === "timeout";
+    const least = isTimeout ? Buffer.concat([...seen.stdout, ...seen.stderr]).length : 1;
+    if (error.stdout.length + error.stderr.length < least) {
       error.stdout = Buffer.concat(seen.stdout);
       error.stderr = Buffer.concat(seen.stderr);
+    }
+    for (const channel of ["stdout", "stderr"] as const) {
+      const rest = error[channel].subarray(Buffer.concat(seen[channel]).length);
+      if (rest.length > 0) onOutput?.(channel, rest);
     }
     throw error;
   }
@@ -193,6 +200,7 @@ function pathsOf({ files = {} }: Input): string[] {
 }
 
 export function listOf(inputs: Iterable<Input>): Input[] {
+  if (!(Symbol.iterator in inputs)) throw new TypeError("`inputs` must be iterable, and not async");
   const listed = Array.from(inputs, snapshot);
   const paths = listed.flatMap(pathsOf);
   if (!Array.isArray(inputs) && new Set(paths).size < paths.length) {
@@ -206,6 +214,7 @@ export function listOf(inputs: Iterable<Input>): Input[] {
 /** An input as it is now. A generator may use its buffers again for the next one. */
 function snapshot(input: Input): Input {
   if (typeof input !== "object") throw new TypeError("an input must be an object");
+  if (input instanceof Promise) throw new TypeError("an input is a promise; await it first");
   const copy = <T>(it: T) =>
     it instanceof Uint8Array || typeof it === "string" ? Buffer.from(it) : it;
   const files = byName("files", input.files, (file) => {

@@ -322,3 +322,9 @@ def test_the_dispatch_follows_an_index_with_x_as_the_row(size):
     same(evalmesh.gpu(text, inputs, {"y": (3, 7)})["y"], np.indices((3, 7), np.uint32)[0])
     with pytest.raises(evalmesh.Error, match="give a `grid`"):
         evalmesh.gpu(text, inputs, {"y": (7, 3)})
+
+
+@pytest.mark.parametrize("zeros", ["vec2i()", "vec2<i32>( /* none */ )", "vec2()"])
+def test_a_vector_of_zeros_fills_its_part_of_a_constant(zeros):
+    text = shader("array<i32>", "array<i32>", f"const v = vec4({zeros}, 3, 4); y[id.x] = v.z;")
+    assert evalmesh.gpu(text, {"x": [0]}, {"y": 1})["y"].tolist() == [3]

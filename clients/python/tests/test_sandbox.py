@@ -45,8 +45,10 @@ def test_a_directory_is_read_only_and_current(node):
     [("spin", "cpu", 0.1), ("grow", "memory", 1 << 20), ("flood", "output", 70_000)],
 )
 def test_a_limit_has_its_name_and_the_output_so_far(node, entry, limit, bound):
+    seen = []
     with pytest.raises(evalmesh.LimitExceeded) as raised:
-        evalmesh.run(ENDINGS, entry=entry, **{limit: bound})
+        evalmesh.run(ENDINGS, entry=entry, on_output=lambda *it: seen.append(it), **{limit: bound})
+    assert b"".join(data for channel, data in seen if channel == "stdout") == raised.value.stdout
     [mapped] = evalmesh.map(ENDINGS, [Input()], entry=entry, **{limit: bound})
     for error in (raised.value, mapped, pickle.loads(pickle.dumps(mapped))):
         assert (error.kind, error.limit, error.stderr) == ("node", limit, BEFORE)
@@ -82,6 +84,8 @@ def test_a_path_that_means_another_file_to_the_node_is_refused(node):
 
 
 def test_paths_that_would_give_other_files_are_refused(node):
+    with pytest.raises(evalmesh.Error, match="two spellings"):
+        evalmesh.run(CRC, files={"a": "1", "/a": "2"})
     with pytest.raises(evalmesh.Error, match="is empty"):
         evalmesh.run(CRC, dirs={"d": ""})
     with pytest.raises(evalmesh.Error, match="one path twice"):

@@ -20,7 +20,7 @@ use crate::eval::Answer;
 use crate::program_inputs::{InputError, Inputs, inner_name, read_bounded, read_found};
 use crate::reply::{OutputFile, Status};
 use crate::request::mounts::Access;
-use crate::request::{Engine, Request};
+use crate::request::{Engine, Request, Slot, Source};
 
 /// The host directories of which the program sees a copy.
 #[derive(Default)]
@@ -29,6 +29,8 @@ pub(crate) struct Mounts {
     dirs: Vec<Mount>,
     /// The contents that the program was given, by their real paths and those of their symlinks.
     given: BTreeMap<PathBuf, Bytes>,
+    /// The same by their names in the program.
+    seen: BTreeMap<Slot, Source>,
     files: Vec<NamedFile>,
     /// When the program's inputs were read. `None` if it has not run now.
     started: Option<SystemTime>,
@@ -158,6 +160,7 @@ impl Mounts {
         for warning in &complete.warnings {
             note!("evalmesh: {}", printable(warning));
         }
+        self.seen.clone_from(&complete.request.inputs);
         Ok(complete.request)
     }
 
@@ -212,12 +215,13 @@ impl Mounts {
             let name = file.path.as_str();
             let (dir, name, replaces) = match (self.find_writable(name), output_dir) {
                 (Some((mount, relative)), _) if !has_trapped => {
-                    self.check_not_read_only(&mount.path, relative)?;
                     let path = mount.path.join(relative);
                     let hiding = self.files.iter().chain(own_files).rfind(|it| it.name == name);
                     let was_seen = hiding
                         .is_none_or(|it| path.canonicalize().is_ok_and(|real| real == it.path));
-                    let given = self.given_at(&mount.path, relative).filter(|_| was_seen);
+                    let given = self
+                        .given_at(&mount.path, relative)
+                        .filter(|given| was_seen && self.has_seen(file, given));
                     (&*mount.path, relative, given.map_or(Replaces::Nothing, Replaces::Only))
                 }
                 (None, Some(dir)) if !has_trapped || !dir.join(name).exists() => {
@@ -232,6 +236,7 @@ impl Mounts {
                     continue;
                 }
             };
+            self.check_not_read_only(dir, name)?;
             let content = file.data.bytes().map(|bytes| &bytes[..]).filter(|it| !it.is_empty());
             let equal = removed
                 .iter()
@@ -260,6 +265,14 @@ impl Mounts {
         Ok(unwritten)
     }
 
+    /// Not so for a file that one of a merged directory has hidden.
+    fn has_seen(&self, file: &OutputFile, content: &[u8]) -> bool {
+        let Some(Source::Payload(seen)) = self.seen.get(&Slot::File(file.path.clone())) else {
+            return false;
+        };
+        seen.bytes().is_some_and(|bytes| bytes == content)
+    }
+
     /// `--output-dir` is overwritten, except for an input that was edited meanwhile.
     fn replaced_in_output_dir(
         &self,
@@ -273,6 +286,11 @@ impl Mounts {
         // These inputs are not kept in memory, so their times must do.
         if let (Some(started), Ok(path)) = (self.started, dir.join(name).canonicalize())
             && (self.is_for_shader
+                || self
+                    .dirs
+                    .iter()
+                    .flat_map(|it| it.path.canonicalize())
+                    .any(|it| path.starts_with(it))
                 || self.files.iter().chain(own_files).any(|file| file.path == path))
             && let Ok(modified) = path.metadata().and_then(|it| it.modified())
             && modified > started

@@ -15,7 +15,7 @@ use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, note, print_bytes, runtime};
 use crate::client::Host;
 use crate::client::stream_reader::{Reading, Source, TIMELINE_WAIT};
-use crate::error::EvalError;
+use crate::error::{EvalError, LimitHit};
 use crate::eval::{Answer, Eval};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::ContentId;
@@ -161,7 +161,13 @@ async fn collect(mut events: impl Stream<Item = Event<Chunk, Timed>> + Unpin) ->
         match events.next().await {
             Some(Event::Chunk(chunk)) => seen.append(chunk.channel, &chunk.data),
             Some(Event::End(Err(mut failure))) => {
-                if failure.output.as_ref().is_none_or(|kept| kept.is_empty()) {
+                // At a timeout, the node may have found the shorter output of an earlier call.
+                let is_timeout = matches!(
+                    failure.evaluation.as_deref(),
+                    Some(EvalError::Limit(LimitHit::Deadline { .. }))
+                );
+                let least = if is_timeout { seen.bytes() } else { 1 };
+                if failure.output.as_ref().is_none_or(|kept| kept.bytes() < least) {
                     seen.may_be_cut = failure.output.as_ref().is_some_and(|kept| kept.may_be_cut);
                     failure.output = Some(Box::new(seen));
                 }

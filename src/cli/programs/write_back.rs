@@ -95,13 +95,10 @@ fn stage_and_rename(
     let mut staged: BTreeMap<PathBuf, (&Target<'_>, TempPath)> = BTreeMap::new();
     let mut written_twice = Vec::new();
     for target in targets {
-        if matches!(target.replaces, Replaces::Only(given) if given == target.bytes()) {
-            continue;
-        }
         let failed = |error| WriteError::Failed(target.path(), error);
         let path = make_parents(target.dir, Path::new(target.name), made).map_err(failed)?;
         let Some(temporary) = target.stage(&path).map_err(failed)? else {
-            if !matches!(target.replaces, Replaces::Anything) {
+            if !target.may_replace(&path) {
                 written_twice.push(target.path());
             }
             continue;
@@ -360,7 +357,7 @@ mod tests {
             (Only(b"old"), Some("new"), false, Some("new")),
             (Only(b"old"), Some("odd"), true, Some("odd")),
             (Only(b"old"), None, true, None),
-            (Only(b"new"), Some("odd"), false, Some("odd")),
+            (Only(b"new"), Some("odd"), true, Some("odd")),
             (Nothing, None, false, Some("new")),
             (Nothing, Some("odd"), true, Some("odd")),
         ];

@@ -66,6 +66,10 @@ impl Unanswered {
         let table = self.table();
         let of_request = table.outputs.range(ending_in(0, 0)..=ending_in(u8::MAX, u64::MAX));
         let named = of_request.clone().filter(|(key, _)| key.name == name);
+        // The length of a peer's output is not known here.
+        if let Some((_, on_peer @ Output::On(_))) = named.clone().next_back() {
+            return Some(on_peer.clone());
+        }
         let longest = named.max_by_key(|(_, output)| output.bytes_here());
         let (_, output) = longest.or_else(|| of_request.max_by_key(|(key, _)| key.attempt))?;
         Some(output.clone())

@@ -192,7 +192,11 @@ impl Programs {
             request = request.stdin(stdin.bytes(&self.attachments)?);
         }
         let mut paths = Vec::new();
+        let mut names = BTreeSet::new();
         for (name, content) in input.files {
+            if let Some(twice) = names.replace(file_name(&name)?) {
+                return Err(ApiError::Invalid(format!("`files` has two spellings of `{twice}`")));
+            }
             match content {
                 Content::Given(data) => {
                     let source = Source::Payload(data.bytes(&self.attachments)?.into());

@@ -20,7 +20,12 @@ impl EvalError {
 
     /// Whether a node has refused a program because it is too old for it.
     pub(super) fn is_of_older_node(&self) -> bool {
-        matches!(self, Self::Refused(Refusal::Malformed(why) | Refusal::Shader(why)) | Self::Failed(why) if why.contains("it needs ABI "))
+        match self {
+            Self::Refused(Refusal::Malformed(why)) | Self::Failed(why) => {
+                why.contains("it needs ABI ")
+            }
+            _ => false,
+        }
     }
 
     /// The only node that may have a request is not there.

@@ -220,8 +220,14 @@ async def _run(
                 name, data = await next_event(response)
             except ProgramError as error:
                 # A node that is lost cannot say what the program had written.
-                if not (error.stdout or error.stderr):
+                # At a timeout it may have found the shorter output of an earlier call.
+                is_timeout = getattr(error, "limit", None) == "timeout"
+                least = len(seen["stdout"]) + len(seen["stderr"]) if is_timeout else 1
+                if len(error.stdout) + len(error.stderr) < least:
                     error.stdout, error.stderr = bytes(seen["stdout"]), bytes(seen["stderr"])
+                for channel in ("stdout", "stderr"):
+                    if on_output and (rest := getattr(error, channel)[len(seen[channel]) :]):
+                        on_output(channel, rest)
                 raise
             if name == "restart" and on_output:
                 raise Error("the output so far is void, because its producer has failed")

@@ -228,7 +228,10 @@ fn pack_for_manifest(
 ) -> Result<Vec<Output>, EvalError> {
     let mut shapes = BTreeMap::new();
     for (index, binding) in (0_u32..).zip(&program.bindings) {
-        let Some(Source::Payload(payload)) = request.inputs.get_mut(&super::slot(&binding.name))
+        // The buffer `stdin` may also be given as a file.
+        let slots = [super::slot(&binding.name), Slot::File(binding.name.clone())];
+        let slot = slots.iter().find(|slot| request.inputs.contains_key(slot));
+        let Some(Source::Payload(payload)) = slot.and_then(|slot| request.inputs.get_mut(slot))
         else {
             continue;
         };

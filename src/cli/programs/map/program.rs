@@ -121,7 +121,10 @@ impl<'a> Programs<'a> {
     /// Writes the files of a job. Returns how many have no place.
     fn write_files(&self, input: &str, answer: &Answer) -> Result<usize, Failure> {
         let named = |(name, path): (String, String)| NamedFile::new(&name, Path::new(&path));
-        let own_files = self.files_of(input).map(named).collect::<Result<Vec<_>, _>>()?;
+        // Standard input has no name in the program.
+        let stdin = self.args.stdin.iter().map(|path| (String::new(), fill(path, input)));
+        let own_files =
+            self.files_of(input).chain(stdin).map(named).collect::<Result<Vec<_>, _>>()?;
         let Some(template) = self.args.run.printing.output_dir() else {
             return self.mounts.write_job(answer, None, &own_files);
         };

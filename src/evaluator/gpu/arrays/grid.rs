@@ -68,6 +68,10 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
         }
         return refuse(NOT_OWN);
     };
+    // Invocations along a direction that is read elsewhere may add to one element.
+    if entry.uses_whole_id && bound.iter().any(is_atomic) {
+        return refuse(NOT_OWN);
+    }
     let grid = covering(entry, first)?;
     for other in bound.iter().filter(|it| it.variable.is_writable) {
         if covering(entry, other)? != grid {

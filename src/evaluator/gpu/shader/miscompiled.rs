@@ -13,19 +13,44 @@ pub(super) fn find(module: &Module, info: &ModuleInfo, text: &str) -> Option<Fau
     in_bitcasts(module, info, text).or_else(|| in_layouts(module, text))
 }
 
+/// Turns `vec3f()` into `vec3f(0)`. Within a larger constant, naga takes the first for one number.
+pub(super) fn with_explicit_zeros(text: &str) -> String {
+    let missing_zero = |call: &str| {
+        let ty = call.strip_suffix(')')?.trim_end().strip_suffix('(')?.trim_end();
+        let (name, zero) = match ty.strip_suffix('>').and_then(|it| it.rsplit_once('<')) {
+            Some((_, scalar)) if !["f32", "f16", "i32", "u32", "bool"].contains(&scalar.trim()) => {
+                return None;
+            }
+            Some((name, scalar)) => {
+                (name.trim_end(), if scalar.trim() == "bool" { "false" } else { "0" })
+            }
+            None => (ty, "0"),
+        };
+        let size = name.rsplit(|it| !is_of_word(it)).next()?.strip_prefix("vec")?;
+        matches!(size.as_bytes(), [b'2' | b'3'] | [b'2' | b'3', b'f' | b'h' | b'i' | b'u'])
+            .then_some(zero)
+    };
+    let mut explicit = String::new();
+    for piece in text.split_inclusive(')') {
+        explicit += piece;
+        if let Some(zero) = missing_zero(piece) {
+            explicit.insert_str(explicit.len() - 1, zero);
+        }
+    }
+    explicit
+}
+
+fn is_of_word(letter: char) -> bool {
+    letter.is_alphanumeric() || letter == '_'
+}
+
 /// naga keeps the width of the operand, whatever type is asked for.
 fn in_bitcasts(module: &Module, info: &ModuleInfo, text: &str) -> Option<Fault> {
-    let has_f16 = module.types.iter().any(|(_, ty)| ty.inner.scalar_width() == Some(2));
     let helpers = module.functions.iter().map(|(handle, it)| (it, &info[handle]));
     let entries = module.entry_points.iter().enumerate();
     let entries = entries.map(|(index, it)| (&it.function, info.get_entry_point(index)));
-    // The module may have lost the type, if only the cast names it.
-    if !has_f16
-        && !text
-            .split("enable")
-            .skip(1)
-            .any(|it| it.split(';').next().is_some_and(|it| it.trim().ends_with("f16")))
-    {
+    // The module may have lost the type, but the text has enabled it.
+    if !text.split(|it| !is_of_word(it)).any(|word| word == "f16") {
         return None;
     }
     for (function, types) in helpers.chain(entries) {
@@ -59,6 +84,8 @@ struct Contents {
     /// The largest `@align`, or zero. naga forgets it when a structure is used in another.
     align: u32,
     is_misaligned: bool,
+    /// Whether it lacks padding at its end, which moves whatever follows it.
+    is_short: bool,
     /// Within how many structures it has a matrix of two rows.
     matrix_depth: Option<u32>,
 }
@@ -70,7 +97,10 @@ fn in_layouts(module: &Module, text: &str) -> Option<Fault> {
         let mut own = Contents::default();
         match ty.inner {
             TypeInner::Matrix { rows: VectorSize::Bi, .. } => own.matrix_depth = Some(0),
-            TypeInner::Array { base, .. } => own = known[base.index()],
+            TypeInner::Array { base, .. } => {
+                own = known[base.index()];
+                own.is_misaligned |= own.is_short;
+            }
             TypeInner::Struct { ref members, span: size } => {
                 let written = module.types.get_span(handle).to_range().map_or("", |it| &text[it]);
                 own.align = largest_align(written, size);
@@ -78,7 +108,8 @@ fn in_layouts(module: &Module, text: &str) -> Option<Fault> {
                     let inner = known[member.ty.index()];
                     let is_off = |bytes: u32| !bytes.is_multiple_of(inner.align.max(1));
                     own.is_misaligned |=
-                        inner.is_misaligned || is_off(member.offset) || is_off(size);
+                        inner.is_misaligned || is_off(member.offset) || inner.is_short;
+                    own.is_short |= is_off(size);
                     own.align = own.align.max(inner.align);
                     own.matrix_depth = own.matrix_depth.max(inner.matrix_depth.map(|it| it + 1));
                 }
@@ -106,8 +137,9 @@ fn largest_align(structure: &str, size: u32) -> u32 {
     let most = 1 << size.trailing_zeros().min(31);
     let value = |rest: &str| rest.split(['(', ')']).nth(1)?.trim().parse().ok();
     structure
-        .split("@align")
+        .split('@')
         .skip(1)
+        .filter_map(|attribute| attribute.trim_start().strip_prefix("align"))
         .map(|rest| value(rest).unwrap_or(most).min(most))
         .max()
         .unwrap_or(0)

@@ -288,10 +288,11 @@ fn check_integer(expression: &Expression) -> Result<(), Reason> {
             | M::FirstLeadingBit
             | M::Pack4xI8
             | M::Pack4xU8
-            | M::Pack4xI8Clamp
             | M::Pack4xU8Clamp
             | M::Unpack4xI8
             | M::Unpack4xU8 => Ok(()),
+            // SwiftShader turns its constant components into 127.
+            M::Pack4xI8Clamp => Err("drivers differ in `pack4xI8Clamp`".to_owned()),
             other => Err(format!("it calls {other:?}, which is not limited to integers")),
         },
         _ => Ok(()),

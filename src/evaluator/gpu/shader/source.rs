@@ -7,6 +7,7 @@ use naga::valid::{Capabilities, ModuleInfo, ValidationFlags, Validator};
 use naga::{Module, ScalarKind, ShaderStage, Span};
 
 use super::miscompiled::{self, Fault};
+use super::nesting::comment_end;
 use super::{check_nesting, internal_error, truncate_for_error};
 use crate::error::Refusal;
 
@@ -23,7 +24,7 @@ impl Features {
 
 /// A valid shader without overrides, whose entry points are all of the compute stage.
 pub(super) struct Source {
-    /// The text that the module's spans refer to. It has the same lines as the user's.
+    /// The text that the module's spans refer to. It has the user's lines, without comments.
     pub(super) text: String,
     pub(super) module: Module,
     pub(super) info: ModuleInfo,
@@ -32,7 +33,9 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn read(text: &str, features: Features) -> Result<Self, Refusal> {
         check_nesting(text)?;
-        let mut text = text.to_owned();
+        // A comment that is never closed must stay an error.
+        parse(text)?;
+        let mut text = miscompiled::with_explicit_zeros(&without_comments(text)?);
         let mut module = parse(&text)?;
         if !module.overrides.is_empty() {
             text = overrides_as_constants(&text, &module)?;
@@ -142,31 +145,27 @@ fn overrides_as_constants(text: &str, module: &Module) -> Result<String, Refusal
     Ok(text)
 }
 
-/// The text before the first `=` that is in no comment and no attribute.
+/// The text before the first `=` that is in no attribute.
 fn before_equals(text: &str) -> Option<&str> {
-    let mut comments = 0;
-    let mut brackets = 0;
+    let mut heads = text.match_indices('=').map(|(at, _)| &text[..at]);
+    heads.find(|head| head.matches('(').count() == head.matches(')').count())
+}
+
+/// Leaves only the line breaks of comments, so that the text can be searched for code.
+fn without_comments(text: &str) -> Result<String, Refusal> {
+    let mut code = String::new();
     let mut at = 0;
-    loop {
-        match text.as_bytes()[at..] {
-            [] => return None,
-            [b'/', b'*', ..] => {
-                comments += 1;
-                at += 1;
-            }
-            [b'*', b'/', ..] if comments > 0 => {
-                comments -= 1;
-                at += 1;
-            }
-            _ if comments > 0 => {}
-            [b'/', b'/', ..] => at += text[at..].find(['\n', '\r'])?,
-            [b'(', ..] => brackets += 1,
-            [b')', ..] => brackets -= 1,
-            [b'=', ..] if brackets == 0 => return Some(&text[..at]),
-            _ => {}
+    while let Some(letter) = text[at..].chars().next() {
+        if let Some(end) = comment_end(text, at)? {
+            code.push(' ');
+            code.extend(text[at..end].matches('\n'));
+            at = end;
+        } else {
+            code.push(letter);
+            at += letter.len_utf8();
         }
-        at += 1;
     }
+    Ok(code)
 }
 
 fn refusal(why: &str, location: Option<naga::SourceLocation>) -> Refusal {

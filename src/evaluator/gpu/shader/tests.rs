@@ -94,6 +94,7 @@ fn results_that_differ_between_devices_are_not_portable() {
         ("f[id.x] = 1.0;", "float"),
         ("b[id.x] = u32(f32(a[id.x]) * 0.5);", "float"),
         ("b[id.x] = bitcast<u32>(f32(1));", "float"),
+        ("b[id.x] = pack4xI8Clamp(vec4(i32(a[0]), 2, 3, 4));", "drivers differ"),
         ("b[id.x] = pack4x8unorm(unpack4x8unorm(a[0]));", "limited to integers"),
         ("b[id.x] = atomicAdd(&sums[0], 1u);", "result of an atomic"),
         ("let old = atomicMax(&sums[0], 1u); if (old > 3u) { b[0] = 1u; }", "result of an atomic"),
