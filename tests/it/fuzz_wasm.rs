@@ -19,21 +19,23 @@ use wasm_smith::{Config, Module};
 /// The loops and calls that a module may make before it traps.
 const STEPS: u32 = 50_000;
 
+/// For modules that end by themselves. Only a hang reaches this limit, however busy the machine is.
+static PATIENT: LazyLock<[WasmEvaluator; 2]> = LazyLock::new(|| evaluators(Duration::from_mins(5)));
+
+/// For edited modules, which may loop for ever.
+static IMPATIENT: LazyLock<[WasmEvaluator; 2]> =
+    LazyLock::new(|| evaluators(Duration::from_millis(500)));
+
 fn limits() -> WasmLimits {
-    WasmLimits {
-        memory: 8 << 20,
-        output: 1 << 16,
-        time: Duration::from_millis(500),
-        ..WasmLimits::default()
-    }
+    WasmLimits { memory: 8 << 20, output: 1 << 16, ..WasmLimits::default() }
 }
 
-static EVALUATORS: LazyLock<[WasmEvaluator; 2]> = LazyLock::new(|| {
+fn evaluators(time: Duration) -> [WasmEvaluator; 2] {
     [(); 2].map(|()| {
-        WasmEvaluator::new(ThreadPool::start("fuzz", 1).expect("threads"), limits())
-            .expect("it starts")
+        let threads = ThreadPool::start("fuzz", 1).expect("threads");
+        WasmEvaluator::new(threads, WasmLimits { time, ..limits() }).expect("it starts")
     })
-});
+}
 
 /// Within the proposals of ABI 1 when `tame`, beyond them when not.
 fn config(tame: bool) -> Config {
@@ -63,6 +65,7 @@ fn run(evaluator: &WasmEvaluator, request: &Request) -> Result<Reply, EvalError>
 /// Asks every export of a module, and holds two evaluators to the same outcome. An edited module
 /// may have lost what ends it.
 fn check(bytes: &[u8], is_edited: bool) {
+    let evaluators = if is_edited { &IMPATIENT } else { &PATIENT };
     let found = inspect(bytes, &limits());
     let exports = found.exports.iter().filter(|item| item.what.starts_with("func"));
     for export in exports.take(6) {
@@ -74,20 +77,23 @@ fn check(bytes: &[u8], is_edited: bool) {
             .unwrap_or_default();
         request.args =
             parameters.split_whitespace().enumerate().map(|(at, _)| (at * 3).to_string()).collect();
-        let [first, second] = EVALUATORS.each_ref().map(|evaluator| run(evaluator, &request));
+        let outcomes = evaluators.each_ref().map(|evaluator| run(evaluator, &request));
+        // A deadline depends on the load, so one evaluator may reach it and the other not.
+        if outcomes.iter().any(|it| matches!(it, Err(EvalError::Limit(LimitHit::Deadline { .. }))))
+        {
+            assert!(is_edited, "{STEPS} steps take less time");
+            continue;
+        }
+        let [first, second] = outcomes;
         assert_eq!(first, second, "{}", export.what);
         if found.refused.is_some() {
             // A name with a NUL cannot even be asked for.
             let refused = matches!(first, Err(EvalError::Refused(_) | EvalError::Request(_)));
             assert!(refused, "inspected as refused, and yet {first:?}");
         }
-        match first {
-            // The engine's own words for what it cannot do: nothing of that may be left.
-            Err(EvalError::Failed(why)) => panic!("{why}"),
-            Err(EvalError::Limit(LimitHit::Deadline { .. })) => {
-                assert!(is_edited, "{STEPS} steps take less time");
-            }
-            _ => {}
+        // The engine's own words for what it cannot do: nothing of that may be left.
+        if let Err(EvalError::Failed(why)) = first {
+            panic!("{why}");
         }
     }
 }
