@@ -65,9 +65,14 @@ class Wasmtime:
             instance = self.linker.instantiate(store, module)
             if self.is_component:
                 interface = instance.get_export_index(store, "wasi:cli/run@0.2.0")
-                instance.get_func(store, instance.get_export_index(store, "run", interface))(store)
+                start = instance.get_func(store, instance.get_export_index(store, "run", interface))
             else:
-                instance.exports(store)["_start"](store)
+                start = instance.exports(store)["_start"]
+            try:
+                start(store)
+            except wasmtime.ExitTrap as ended:
+                if ended.code != 0:
+                    raise
         output = printed.read_bytes()
         printed.unlink()
         return output

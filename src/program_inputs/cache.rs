@@ -62,6 +62,12 @@ impl FileCache {
 fn may_change_unnoticed(path: &Path) -> bool {
     use crate::observe::{Opened, is_open};
 
+    // There even a map that is made later leaves the times alone.
+    #[cfg(target_os = "linux")]
+    if rustix::fs::statfs(path).map_or(true, |it| i128::from(it.f_type) == libc::TMPFS_MAGIC.into())
+    {
+        return true;
+    }
     path.canonicalize().map_or(true, |path| is_open(&path, Opened::ForWriting))
 }
 

@@ -179,11 +179,11 @@ impl Reply {
         self.files.iter().filter(|file| file.path.as_str() != mounts::RESERVED_FILE)
     }
 
-    /// The inputs that a program with mounts has removed or renamed.
+    /// Empty unless the program had mounts.
     #[cfg(feature = "cli")]
-    pub(crate) fn removed_inputs(&self) -> Vec<String> {
-        let list = self.output(&OutputName::File(mounts::reserved_file())).and_then(Payload::bytes);
-        list.map(|list| mounts::decode_removed(list)).unwrap_or_default()
+    pub(crate) fn name_changes(&self) -> mounts::NameChanges {
+        let file = self.output(&OutputName::File(mounts::reserved_file())).and_then(Payload::bytes);
+        file.and_then(|it| mounts::NameChanges::decode(it)).unwrap_or_default()
     }
 
     /// All payloads: standard output, standard error, then files.

@@ -95,11 +95,10 @@ fn a_file_that_was_hidden_from_the_program_or_is_half_written_replaces_none() {
 
 #[cfg(unix)]
 #[test]
-fn a_renamed_file_keeps_its_mode() {
+fn an_edited_and_renamed_file_keeps_its_mode() {
     use std::os::unix::fs::PermissionsExt;
 
     let home = home();
-    fs::write(home.folder.path("d/a"), "before\n").unwrap();
     fs::set_permissions(home.folder.path("d/a"), fs::Permissions::from_mode(0o700)).unwrap();
     home.ran(&["run", "--dir", "d", "--entry", "rename", ENDINGS]);
     assert_eq!(fs::metadata(home.folder.path("d/z")).unwrap().permissions().mode() & 0o777, 0o700);
@@ -119,4 +118,53 @@ fn a_limit_is_named_after_the_output_so_far() {
         let fields = [&shown["cause"], &shown["limit"], &shown["stdout"]["text"]];
         assert_eq!(fields, ["limit", "memory", "before\n"], "{shown}");
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_file_is_replaced_only_once_it_is_closed_and_keeps_its_attributes() {
+    let home = home();
+    let path = home.folder.path("d/a");
+    let run = || home.ran(&["run", "--dir", "d", "--entry", "exit", ENDINGS]);
+    // Not in this process, where the children of other tests would share the descriptor.
+    let mut writer = std::process::Command::new("sh")
+        .args(["-c", "exec 3>>\"$0\" >&-; read line"])
+        .arg(&path)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    std::io::read_to_string(writer.stdout.take().unwrap()).unwrap();
+    let (_, told, code) = run();
+    writer.wait().unwrap();
+    assert!(code == 125 && told.contains("open for writing"), "{told}");
+    // Not every file system has attributes.
+    let set = rustix::fs::setxattr(&path, "user.tag", b"x", rustix::fs::XattrFlags::empty());
+    fs::hard_link(&path, home.folder.path("twin")).unwrap();
+    let (_, told, code) = run();
+    assert!(code == 0 && told.contains("d/a has other names"), "{told}");
+    assert_eq!(rustix::fs::getxattr(&path, "user.tag", &mut [0; 1]).is_ok(), set.is_ok());
+}
+
+#[test]
+fn a_map_says_that_its_directory_has_changed_before_an_input() {
+    let home = home();
+    let map = ["map", "--dir-ro", "d", "--file", "x={}", "--entry", "exit", ENDINGS];
+    let mut map = home.command(&map).stdin(Stdio::piped()).spawn().unwrap();
+    // More empty lines than a pipe holds, so this returns only after the directory was read.
+    map.stdin.as_mut().unwrap().write_all(&vec![b'\n'; 1 << 18]).unwrap();
+    fs::write(home.folder.path("d/a"), "new").unwrap();
+    let (_, told, _) = ended(&map.wait_with_output().unwrap());
+    assert!(told.contains("d/a has changed meanwhile"), "{told}");
+}
+
+#[cfg(unix)]
+#[test]
+fn all_jobs_get_a_shared_pipe() {
+    let rot13 = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/guests/rot13.wasm");
+    let home = home();
+    let map = ["map", "--stdin", "/dev/stdin", "--file", "x={}", rot13, ":::", "d/a", rot13];
+    let mut map = home.command(&map).stdin(Stdio::piped()).spawn().unwrap();
+    map.stdin.as_mut().unwrap().write_all(b"ab").unwrap();
+    assert_eq!(ended(&map.wait_with_output().unwrap()).0, "nono");
 }

@@ -11,7 +11,8 @@ import {
   receiveMessageOnPort,
 } from "node:worker_threads";
 
-import { EvalmeshError, LimitExceeded, NodeLost, Trap, messageOf } from "./errors.js";
+import { EvalmeshError, LimitExceeded, NodeLost, Trap } from "./errors.js";
+import { collectWarnings, messageOf, warnOnce } from "./errors.js";
 import type { Input, Output, ProgramOptions } from "./programs.js";
 import { listOf, map, noteError, noteProgram, run } from "./programs.js";
 
@@ -69,6 +70,7 @@ function ask(job: Job): unknown[] {
   }
   while (Atomics.load(state, 0) !== ANSWERED) Atomics.wait(state, 0, TAKEN);
   const reply = receiveMessageOnPort(port)?.message as Packed[] | Packed;
+  for (const warning of receiveMessageOnPort(port)?.message as string[]) warnOnce(warning);
   if (!Array.isArray(reply)) throw unpack(reply);
   return reply.map(unpack);
 }
@@ -88,9 +90,12 @@ export function serve({ port, state }: Link): void {
     Atomics.store(state, 0, value);
     Atomics.notify(state, 0);
   };
+  // The process may end before it has printed those of a worker.
+  const warnings = collectWarnings();
   const answer = async (job: Job) => {
     tell(TAKEN);
     port.postMessage(await outcomes(job).catch(packError));
+    port.postMessage(warnings.splice(0));
     tell(ANSWERED);
   };
   port.on("message", (job: Job) => void answer(job));

@@ -50,8 +50,16 @@ export function messageOf(error: unknown): string {
 }
 
 const warned = new Set<string>();
+let collected: string[] | undefined;
 
 export function warnOnce(message: string): void {
-  if (!warned.has(message)) process.emitWarning(message, "EvalmeshWarning");
+  if (warned.has(message)) return;
   warned.add(message);
+  if (collected) collected.push(message);
+  else process.emitWarning(message, "EvalmeshWarning");
+}
+
+/** From now on, this thread's warnings are added to the returned list, and are not shown. */
+export function collectWarnings(): string[] {
+  return (collected = []);
 }

@@ -15,6 +15,7 @@ import { callHeader, secrets } from "./models.js";
 import {
   CHECKOUT,
   JAVASCRIPT,
+  MODULE,
   asNested,
   isDerivedToRun,
   variable,
@@ -102,8 +103,9 @@ export class Exchange {
 
   /** Tracks one of the client's own variables. */
   #trackOwn(name: string): void {
-    if (this.#reads.some(([read]) => read.name === name)) return;
-    void this.#read({ kind: "env", name, value: variable(name, this.#tool, this.#isTaped) });
+    const value = variable(name, this.#tool, this.#isTaped);
+    if (this.#reads.some(([read]) => read.name === name && read.value === value)) return;
+    void this.#read({ kind: "env", name, value });
   }
 
   get isMemoised(): boolean {
@@ -259,7 +261,11 @@ export class Exchange {
     const { name, isShared, isStream, isTracked } = this.#tool;
     const json = this.#encode(isShared && isStream ? (value ?? null) : value);
     if (json === undefined) return this.answer;
-    if (isTracked && this.#reads.length === 0 && !this.#hasChildren) {
+    this.#checkModules();
+    // Running a module is no sign that the function reads its inputs through its `Call`.
+    const hasInputs = this.#reads.some(([read]) => !read.name?.startsWith(MODULE));
+    if (isTracked && !hasInputs && !this.#hasChildren) {
+      if (this.#reads.length > 0) this.#isVolatile = true;
       warnOnce(
         `the tool \`${name}\` is not cached, because it reads nothing through its \`Call\`; add ` +
           "`pure: true` or `observed: true`",
@@ -423,6 +429,17 @@ export class Exchange {
 
   noteVolatile(): void {
     void this.#read({ kind: "volatile" });
+  }
+
+  noteModule(path: string): void {
+    if (this.isMemoised) this.#trackOwn(MODULE + path);
+  }
+
+  /** The node has read them later than this side. It records nothing if a value differs. */
+  #checkModules(): void {
+    for (const name of new Set(this.#reads.map(([read]) => read.name))) {
+      if (name?.startsWith(MODULE)) this.#trackOwn(name);
+    }
   }
 
   async #track(read: Read): Promise<Outcome> {

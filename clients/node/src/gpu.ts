@@ -5,7 +5,7 @@ import { types } from "node:util";
 
 import { EvalmeshError } from "./errors.js";
 import { bytesOf } from "./events.js";
-import { noteUntracked } from "./paths.js";
+import { noteUncached, noteUntracked } from "./paths.js";
 import { events } from "./programs.js";
 
 /** A `Uint16Array` holds the bits of `f16` numbers. */
@@ -61,6 +61,7 @@ const TYPES = {
 
 interface End {
   outputs: { name: string; dtype: keyof typeof TYPES; shape: number[]; data: unknown }[];
+  chosen_class: string | null;
   origin: string;
   id: string;
 }
@@ -149,7 +150,8 @@ async function send(request: object, given: GpuInputs): Promise<GpuResult> {
   }
   let end: unknown;
   for await (const { data } of events("/v1/gpu", { ...request, inputs })) end = data;
-  const { outputs, origin, id } = end as End;
+  const { outputs, origin, id, chosen_class: chosen } = end as End;
+  if (chosen) noteUncached(`lets the node choose a GPU; pass \`deviceClass: "${chosen}"\``);
   const arrays: GpuResult["arrays"] = {};
   for (const { name, dtype, shape, data } of outputs) {
     const bytes = bytesOf(data);

@@ -2,11 +2,14 @@
 
 import { type Definition, describe, keysOf, registry } from "./definition.js";
 import { warnOnce } from "./errors.js";
+import { moduleFingerprint } from "./paths.js";
 import { TOOL_PREFIX, type Variant } from "./variants.js";
 
 /** A variable that other clients find unset. A result that they cannot read depends on it. */
 export const JAVASCRIPT = "the caller is JavaScript";
 export const CHECKOUT = "the path of the checkout";
+/** Stands for the content of a wasm module, whose path follows. */
+export const MODULE = "the module ";
 
 const UNKNOWN =
   "which is defined while it runs, so its answer is not reused; define both beforehand";
@@ -35,6 +38,9 @@ function listed(variants: Variant<Definition>[], descriptions: string[], isTaped
 export function variable(name: string, tool: Definition, isTaped: boolean): string | null {
   if (name === JAVASCRIPT) return "yes";
   if (name === CHECKOUT) return tool.identity.checkout ?? null;
+  if (name.startsWith(MODULE)) {
+    return moduleFingerprint(name.slice(MODULE.length), tool.identity.checkout);
+  }
   if (!name.startsWith(TOOL_PREFIX)) return process.env[name] ?? null;
   const found = registry.visible(name.slice(TOOL_PREFIX.length), tool.variant);
   const descriptions = found.map((it) => description(it, isTaped));

@@ -1,5 +1,6 @@
 /** The paths that a client gives to the node, which then reads the files itself. */
 
+import { createHash } from "node:crypto";
 import { existsSync, readFileSync, realpathSync, statSync } from "node:fs";
 import { isAbsolute, join, sep } from "node:path";
 
@@ -39,16 +40,26 @@ function mountsBelow(directories: string[]): string[] {
     .filter((point) => prefixes.some((prefix) => point.startsWith(prefix)));
 }
 
-/**
- * A program's files are no inputs of the tool that runs it, whose answer would go stale. A module
- * alone leaves the tool cached, since tapes of version 0.1 have such calls.
- */
-export function noteUntracked(isOnlyModule = false): void {
+/** The value of the variable that stands for a wasm module among the inputs of a tool. */
+export function moduleFingerprint(path: string, checkout?: string): string {
+  // In another checkout, the same code may arrive at another absolute path.
+  const place = isAbsolute(path) ? (checkout ?? process.cwd()) : "";
+  try {
+    if (!statSync(path, { throwIfNoEntry: false })?.isFile()) return `no file ${place}`;
+    return `${createHash("sha256").update(readFileSync(path)).digest("hex")} ${place}`;
+  } catch {
+    return `unreadable ${place}`;
+  }
+}
+
+/** A program's files are no inputs of the tool that runs it, whose answer would go stale. */
+export function noteUntracked(): void {
+  noteUncached("gives paths to a program; give the contents, read through its `Call`");
+}
+
+export function noteUncached(reason: string): void {
   const run = running();
   if (!run?.isMemoised) return;
-  if (!isOnlyModule) run.noteVolatile();
-  const effect = isOnlyModule
-    ? "does not run again when its wasm module changes"
-    : "is not cached if it gives paths to a program";
-  warnOnce(`a tool ${effect}; give the contents, read through its \`Call\``);
+  run.noteVolatile();
+  warnOnce(`a tool is not cached if it ${reason}`);
 }

@@ -191,7 +191,8 @@ function requestOf(
 /** Tells a running tool of the paths of a program. */
 export function noteProgram(module: unknown, options: ProgramOptions, inputs: Input[] = []): void {
   const paths = [...Object.values(options.dirs ?? {}), ...[options, ...inputs].flatMap(pathsOf)];
-  if (paths.length > 0 || typeof module === "string") noteUntracked(paths.length === 0);
+  if (paths.length > 0) noteUntracked();
+  if (typeof module === "string") running()?.noteModule(module);
 }
 
 function pathsOf({ files = {} }: Input): string[] {
@@ -231,7 +232,7 @@ function byName<T, U>(
   convert: (value: T) => U,
 ): Record<string, U> | undefined {
   if (!values) return undefined;
-  if (typeof values !== "object" || Symbol.iterator in values) {
+  if (typeof values !== "object" || Symbol.iterator in values || values instanceof Promise) {
     throw new TypeError(`\`${option}\` must be an object whose keys are the names in the program`);
   }
   return Object.fromEntries(Object.entries(values).map(([name, it]) => [name, convert(it)]));

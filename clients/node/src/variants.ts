@@ -24,6 +24,8 @@ export interface Run {
   readonly isMemoised: boolean;
   /** The function has used something that cannot be tracked. */
   noteVolatile(): void;
+  /** The function runs the wasm module at this path. */
+  noteModule(path: string): void;
 }
 
 export interface Variant<D> {

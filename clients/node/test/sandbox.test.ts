@@ -1,12 +1,12 @@
 import { deepEqual, equal, ok, rejects, throws } from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { writeFileSync } from "node:fs";
+import { copyFileSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 
-import { LimitExceeded, NodeLost, Trap, map, mapSync, run, runSync } from "evalmesh";
+import { LimitExceeded, NodeLost, Trap, map, mapSync, run, runSync, tool } from "evalmesh";
 
-import { ROOT, collect, mortalNode } from "./support.js";
+import { ROOT, collect, mortalNode, warnings } from "./support.js";
 
 const ENDINGS = join(ROOT, "tests/fixtures/endings.wasm");
 const COMPRESS = join(ROOT, "examples/guests/compress.wasm");
@@ -51,4 +51,26 @@ test("a lost node is an error with the output so far", async () => {
   const kill = await mortalNode();
   const running = run(ENDINGS, { entry: "spin", onOutput: () => void kill() });
   await rejects(running, { constructor: NodeLost, kind: "unavailable", stdout });
+});
+
+test("a tool runs again when its module changes", async () => {
+  let runs = 0;
+  const print = (module: string) => runSync(module, { stdin: "text" }).stdout.join();
+  const counted = () => {
+    runs += 1;
+    return print("m.wasm");
+  };
+  const output = tool("print", counted, { pure: true, version: 1 });
+  for (const module of [COMPRESS, join(ROOT, "examples/guests/crc32c.wasm"), COMPRESS]) {
+    copyFileSync(module, "m.wasm");
+    equal(await output(), print(module));
+  }
+  equal(runs, 2);
+});
+
+test("a blocking call warns in the caller's thread", async () => {
+  mkdirSync("linked");
+  symlinkSync(ENDINGS, "linked/out");
+  runSync(COMPRESS, { dirs: { d: "linked" } });
+  ok(String(await warnings()).includes("leads out of the directory"));
 });

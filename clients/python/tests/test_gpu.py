@@ -328,3 +328,25 @@ def test_the_dispatch_follows_an_index_with_x_as_the_row(size):
 def test_a_vector_of_zeros_fills_its_part_of_a_constant(zeros):
     text = shader("array<i32>", "array<i32>", f"const v = vec4({zeros}, 3, 4); y[id.x] = v.z;")
     assert evalmesh.gpu(text, {"x": [0]}, {"y": 1})["y"].tolist() == [3]
+
+
+def test_a_tool_is_cached_only_with_a_named_device_class():
+    calls = []
+
+    @evalmesh.tool(pure=True, version=1, key=None)
+    def double(name):
+        calls.append(name)
+        return evalmesh.gpu(shader(), {"x": [1]}, {"y": 1}, device_class=name)["y"].tolist()
+
+    with pytest.warns(evalmesh.CacheWarning, match="choose a GPU") as warned:
+        double("device")
+    name = str(warned[-1].message).split('"')[1]
+    assert [double(it) for it in ("device", name, name)] == [[2]] * 3
+    assert calls == ["device", "device", name]
+
+
+def test_the_default_stride_covers_all_halves():
+    Path("s.wgsl").write_text(shader("array<f16>", "array<f16>"))
+    np.ones(64, np.float16).tofile("x")
+    doubled = command("run --class device --bind 0=in:x --bind 1=out:128 s.wgsl")
+    same(np.frombuffer(doubled, np.float16), np.full(64, 2, np.float16))

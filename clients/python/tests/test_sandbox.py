@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import pickle
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 
 import pytest
@@ -92,16 +93,33 @@ def test_paths_that_would_give_other_files_are_refused(node):
         next(evalmesh.map(CRC, (Input(files={"a": CRC}) for _ in "ab")))
 
 
-def test_a_tool_that_gives_a_path_to_a_program_is_not_stale(node):
-    @evalmesh.tool(pure=True, version=1)
-    def checksum():
+@pytest.mark.parametrize("in_thread", [False, True])
+def test_a_tool_that_gives_a_path_to_a_program_is_not_stale(node, in_thread):
+    def run():
         return evalmesh.run(CRC, ["a"], files={"a": Path("a")}).stdout
+
+    @evalmesh.tool(pure=True, version=1, key=in_thread)
+    def checksum():
+        with ThreadPool(1) as pool:
+            return pool.apply(run) if in_thread else run()
 
     Path("a").write_text("1")
     with pytest.warns(evalmesh.CacheWarning, match="gives paths to a program"):
         first = checksum()
     Path("a").write_text("2")
     assert checksum() != first
+
+
+def test_a_tool_runs_again_when_its_module_changes(node):
+    @evalmesh.tool(pure=True, version=1)
+    def output():
+        ran.append(1)
+        return evalmesh.run("m.wasm", stdin="123456789").stdout
+
+    for module in (CRC, CRC.with_name("compress.wasm"), CRC):
+        Path("m.wasm").write_bytes(module.read_bytes())
+        assert output() == evalmesh.run(module, stdin="123456789").stdout
+    assert len(ran) == 2
 
 
 def test_a_function_of_numbers_is_called(node):

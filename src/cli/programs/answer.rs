@@ -183,7 +183,7 @@ pub(crate) fn answer_json(answer: &Answer, took: Duration) -> Value {
         "stdout": reply.stdout.as_ref().map(output_json),
         "stderr": reply.stderr.as_ref().map(output_json),
         "files": files.collect::<Vec<_>>(),
-        "removed": reply.removed_inputs(),
+        "removed": reply.name_changes().removed,
     })
 }
 

@@ -9,17 +9,20 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek};
+#[cfg(unix)]
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use walkdir::{DirEntry, WalkDir};
 
-use super::write_back::{self, Replaces, Target};
+use super::write_back::{self, Replaces, Target, WriteError};
 use crate::cli::{Failure, exit, note, printable};
 use crate::eval::Answer;
-use crate::program_inputs::{InputError, Inputs, inner_name, read_bounded, read_found};
+use crate::program_inputs::{GIT, InputError, Inputs, inner_name, read_bounded, read_found};
 use crate::reply::{OutputFile, Status};
-use crate::request::mounts::Access;
+use crate::request::mounts::{Access, NameChanges};
 use crate::request::{Engine, Request, Slot, Source};
 
 /// The host directories of which the program sees a copy.
@@ -31,6 +34,8 @@ pub(crate) struct Mounts {
     given: BTreeMap<PathBuf, Bytes>,
     /// The same by their names in the program.
     seen: BTreeMap<Slot, Source>,
+    /// The real paths of the inputs that have several names, here or in the program.
+    aliased: BTreeSet<PathBuf>,
     files: Vec<NamedFile>,
     /// When the program's inputs were read. `None` if it has not run now.
     started: Option<SystemTime>,
@@ -38,6 +43,8 @@ pub(crate) struct Mounts {
     is_for_shader: bool,
     /// The files that another run has changed in the same way, which is said once.
     written_twice: RefCell<BTreeSet<PathBuf>>,
+    /// The real paths of the files in mounts that this process has written.
+    written: RefCell<BTreeSet<PathBuf>>,
 }
 
 /// A file of `--file`. It hides that of a mount with its name.
@@ -84,7 +91,12 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
                     RENAME_HINT,
                 ));
             }
-            mounts.push(Mount { name, path: path.to_owned(), access });
+            // Nothing is written below a symlink, but this one is the user's own choice.
+            let path = match path.canonicalize() {
+                Ok(real) if path.components().as_path().is_symlink() => real,
+                _ => path.to_owned(),
+            };
+            mounts.push(Mount { name, path, access });
         }
     }
     mounts.sort_by_key(|mount| mount.name.len());
@@ -149,7 +161,10 @@ impl Mounts {
         }
         let complete = inputs.read(|path, found| {
             let bytes = Bytes::from(read_found(path, found)?);
-            self.given.insert(path.to_owned(), bytes.clone());
+            if self.given.insert(path.to_owned(), bytes.clone()).is_some() || has_hard_links(found)
+            {
+                self.aliased.insert(path.to_owned());
+            }
             Ok(bytes)
         })?;
         for (link, target) in complete.links {
@@ -206,8 +221,7 @@ impl Mounts {
         output_dir: Option<&Path>,
         own_files: &[NamedFile],
     ) -> Result<usize, Failure> {
-        let removed = self.originals(answer.reply.removed_inputs().iter().map(String::as_str));
-        let rewritten = self.originals(answer.reply.written_files().map(|file| file.path.as_str()));
+        let names = answer.reply.name_changes();
         let (mut targets, mut unwritten, mut withheld) = (Vec::new(), 0, 0);
         // Such a program has left its files half written.
         let has_trapped = matches!(answer.reply.status, Status::Trap(_));
@@ -237,32 +251,79 @@ impl Mounts {
                 }
             };
             self.check_not_read_only(dir, name)?;
-            let content = file.data.bytes().map(|bytes| &bytes[..]).filter(|it| !it.is_empty());
-            let equal = removed
-                .iter()
-                .chain(&rewritten)
-                .filter(|it| content.is_some() && it.content == content);
-            let moved_from = equal.map(|it| it.path.as_path()).collect();
+            let moved_from =
+                names.moved_from.get(&file.path).and_then(|it| self.path_of(it.as_str()));
             targets.push(Target { dir, name, file, replaces, moved_from });
         }
-        for path in
-            write_back::write_all(&targets).map_err(|error| error.into_failure(answer.id))?
-        {
-            if self.written_twice.borrow_mut().insert(path.clone()) {
-                let path = printable(&path.to_string_lossy());
-                note!("evalmesh: several runs have made the same change to {path}; it counts once");
-            }
-        }
+        self.write_targets(&targets).map_err(|error| error.into_failure(answer.id))?;
         if withheld > 0 {
             note!("evalmesh: the program has trapped, so {withheld} files are not written back");
         }
         if !has_trapped {
-            for Original { path, .. } in &removed {
-                let path = printable(&path.to_string_lossy());
-                note!("evalmesh: kept {path}, which the program has removed or renamed");
-            }
+            self.apply_names(&names).map_err(|error| error.into_failure(answer.id))?;
         }
         Ok(unwritten)
+    }
+
+    /// Also says where working on copies may have made a difference.
+    fn write_targets(&self, targets: &[Target<'_>]) -> Result<(), WriteError> {
+        let real = |target: &Target<'_>| target.path().canonicalize().ok();
+        let aliased =
+            targets.iter().filter(|it| real(it).is_some_and(|it| self.aliased.contains(&it)));
+        let aliased: Vec<_> = aliased.map(Target::path).collect();
+        for path in write_back::write_all(targets)? {
+            if self.written_twice.borrow_mut().insert(path.clone()) {
+                let path = shown(&path);
+                note!("evalmesh: several runs have made the same change to {path}; it counts once");
+            }
+        }
+        for path in aliased {
+            let path = shown(&path);
+            note!(
+                "evalmesh: {path} has other names; the program has changed only its copy of this one"
+            );
+        }
+        self.written
+            .borrow_mut()
+            .extend(targets.iter().filter_map(real).filter(|it| self.contains(it)));
+        Ok(())
+    }
+
+    fn apply_names(&self, names: &NameChanges) -> Result<(), WriteError> {
+        for path in names.removed.iter().filter_map(|name| self.path_of(name)) {
+            note!("evalmesh: kept {}, which the program has removed or renamed", shown(&path));
+        }
+        for name in &names.new_directories {
+            if let Some((mount, name)) = self.find_writable(name.as_str()) {
+                write_back::make_directory(&mount.path, name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A file that somebody else has added to a mount, changed or removed since that was read.
+    pub(crate) fn changed_meanwhile(&self) -> Option<PathBuf> {
+        let written = self.written.borrow();
+        let roots = self.dirs.iter().flat_map(|it| it.path.canonicalize());
+        let entries = roots.flat_map(|root| {
+            WalkDir::new(root).into_iter().filter_entry(|it| it.file_name() != GIT).flatten()
+        });
+        let files = entries.filter(|it| !it.file_type().is_dir()).map(DirEntry::into_path);
+        let changed = files.filter(|path| !written.contains(path) && self.has_changed(path));
+        changed.chain(self.given.keys().filter(|path| !path.exists()).cloned()).next()
+    }
+
+    /// Whether a file was written, or moved to this path, after the inputs were read.
+    fn has_changed(&self, path: &Path) -> bool {
+        let (Some(started), Ok(changed)) = (self.started, time_of_change(path)) else {
+            return false;
+        };
+        // A time in the future is that of another machine's clock.
+        changed > started && changed.elapsed().is_ok()
+    }
+
+    fn contains(&self, real: &Path) -> bool {
+        self.dirs.iter().flat_map(|it| it.path.canonicalize()).any(|it| real.starts_with(it))
     }
 
     /// Not so for a file that one of a merged directory has hidden.
@@ -284,17 +345,11 @@ impl Mounts {
             return Replaces::Only(given);
         }
         // These inputs are not kept in memory, so their times must do.
-        if let (Some(started), Ok(path)) = (self.started, dir.join(name).canonicalize())
+        if let Ok(path) = dir.join(name).canonicalize()
             && (self.is_for_shader
-                || self
-                    .dirs
-                    .iter()
-                    .flat_map(|it| it.path.canonicalize())
-                    .any(|it| path.starts_with(it))
+                || self.contains(&path)
                 || self.files.iter().chain(own_files).any(|file| file.path == path))
-            && let Ok(modified) = path.metadata().and_then(|it| it.modified())
-            && modified > started
-            && modified.elapsed().is_ok()
+            && self.has_changed(&path)
         {
             return Replaces::Nothing;
         }
@@ -319,21 +374,36 @@ impl Mounts {
         Some(self.given.get(&dir.canonicalize().ok()?.join(name))?)
     }
 
-    fn originals<'a>(&self, names: impl Iterator<Item = &'a str>) -> Vec<Original<'_>> {
-        let found = names.filter_map(|name| self.find_writable(name));
-        found
-            .map(|(mount, name)| Original {
-                path: mount.path.join(name),
-                content: self.given_at(&mount.path, name),
-            })
-            .collect()
+    /// The path on this machine for a name in a writable mount.
+    fn path_of(&self, name: &str) -> Option<PathBuf> {
+        self.find_writable(name).map(|(mount, name)| mount.path.join(name))
     }
 }
 
-/// The path on this machine for a name in the program, and what the program was given from there.
-struct Original<'a> {
-    path: PathBuf,
-    content: Option<&'a [u8]>,
+fn shown(path: &Path) -> String {
+    printable(&path.to_string_lossy())
+}
+
+/// The ctime where there is one, since `mv` and `cp -p` keep the mtime.
+fn time_of_change(path: &Path) -> io::Result<SystemTime> {
+    let metadata = path.symlink_metadata()?;
+    #[cfg(unix)]
+    if let (Ok(seconds), Ok(nanos)) =
+        (metadata.ctime().try_into(), metadata.ctime_nsec().try_into())
+    {
+        return Ok(SystemTime::UNIX_EPOCH + std::time::Duration::new(seconds, nanos));
+    }
+    metadata.modified()
+}
+
+#[cfg(unix)]
+fn has_hard_links(metadata: &fs::Metadata) -> bool {
+    metadata.nlink() > 1
+}
+
+#[cfg(not(unix))]
+fn has_hard_links(_: &fs::Metadata) -> bool {
+    false
 }
 
 impl From<InputError> for Failure {

@@ -333,10 +333,14 @@ fn apply_args(
     for variable in &args.env {
         request = match variable.split_once('=') {
             Some((name, value)) => request.env(name, value),
-            None => match std::env::var(variable) {
-                Ok(value) => request.env(variable, value),
+            None => match std::env::var_os(variable).map(OsString::into_string) {
+                Some(Ok(value)) => request.env(variable, value),
+                Some(Err(_)) => {
+                    let message = format!("the value of {variable} is not UTF-8");
+                    return Err(Failure::new(exit::USAGE, message, None));
+                }
                 // A variable that is not set here is not set in the program.
-                Err(_) => request,
+                None => request,
             },
         };
     }

@@ -22,8 +22,8 @@ pub(super) struct Target<'a> {
     pub(super) name: &'a str,
     pub(super) file: &'a OutputFile,
     pub(super) replaces: Replaces<'a>,
-    /// The files that had this content, so that the program may have renamed one to this.
-    pub(super) moved_from: Vec<&'a Path>,
+    /// The file that the program has renamed to this.
+    pub(super) moved_from: Option<PathBuf>,
 }
 
 /// What may be lost when a file is written.
@@ -143,7 +143,7 @@ fn lock_directories(targets: &[Target<'_>]) -> Vec<File> {
 }
 
 impl Target<'_> {
-    fn path(&self) -> PathBuf {
+    pub(super) fn path(&self) -> PathBuf {
         self.dir.join(self.name)
     }
 
@@ -169,7 +169,9 @@ impl Target<'_> {
         let old =
             if matches!(self.replaces, Replaces::Only(_)) { path.metadata().ok() } else { old };
         let old = old.filter(fs::Metadata::is_file).map(|old| old.permissions());
-        if old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
+        // A symlink would lose this content when its target is written.
+        if !path.is_symlink()
+            && old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
             && has_content(path, self.bytes())
         {
             return Ok(None);
@@ -178,6 +180,10 @@ impl Target<'_> {
         #[cfg(unix)]
         if old.is_some() && !matches!(self.replaces, Replaces::Anything) {
             rustix::fs::access(path, rustix::fs::Access::WRITE_OK)?;
+            // What that process writes later would go to a file without a name.
+            if crate::observe::is_open(path, crate::observe::Opened::ForWriting) {
+                return Err(io::Error::other("another process has it open for writing"));
+            }
         }
         // The file's own name is left out, since it may be as long as a name can be.
         let mut temporary = tempfile::Builder::new()
@@ -185,12 +191,8 @@ impl Target<'_> {
             .make_in(path.with_file_name(""), |path| File::create_new(path))?;
         let file = temporary.as_file_mut();
         #[cfg(unix)]
-        if let Some(replaced) = path.symlink_metadata().ok().filter(fs::Metadata::is_file) {
-            use std::os::unix::fs::{MetadataExt, fchown};
-
-            // As in editors: only root can give a file away, and others can keep a group of theirs.
-            let _ = fchown(&*file, None, Some(replaced.gid()));
-            let _ = fchown(&*file, Some(replaced.uid()), None);
+        if let Some(original) = self.moved_from.as_deref().or(old.is_some().then_some(path)) {
+            copy_owner_and_attributes(original, file)?;
         }
         let permissions = match self.inherited(old) {
             Some(old) => old,
@@ -249,6 +251,47 @@ impl Target<'_> {
     }
 }
 
+#[cfg(unix)]
+fn copy_owner_and_attributes(original: &Path, file: &File) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, fchown};
+
+    // If it is gone, the check for changes decides.
+    let Ok(metadata) = original.metadata() else { return Ok(()) };
+    // As in editors: only root can give a file away, and others can keep a group of theirs.
+    let _ = fchown(file, None, Some(metadata.gid()));
+    let _ = fchown(file, Some(metadata.uid()), None);
+    if file.metadata()?.gid() != metadata.gid()
+        && (metadata.mode() >> 3) & !metadata.mode() & 7 != 0
+    {
+        return Err(io::Error::other("its group has rights that another group would get"));
+    }
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};
+
+        const ACL: &[u8] = b"system.posix_acl_access";
+        const MAX_BYTES: usize = 64 * 1024;
+        // The new file may have got one from its directory.
+        let _ = fremovexattr(file, ACL);
+        let mut names = vec![0; MAX_BYTES];
+        let len = listxattr(original, &mut names[..]).unwrap_or(0);
+        for name in names[..len].split(|byte| *byte == 0) {
+            if name == ACL || name.starts_with(b"user.") {
+                let mut value = vec![0; MAX_BYTES];
+                let len = getxattr(original, name, &mut value[..])?;
+                fsetxattr(file, name, &value[..len], XattrFlags::empty())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Creates a directory that may have no files.
+pub(super) fn make_directory(dir: &Path, name: &str) -> Result<(), WriteError> {
+    let made = make_parents(dir, &Path::new(name).join("any file"), &mut Vec::new());
+    made.map(drop).map_err(|error| WriteError::Failed(dir.join(name), error))
+}
+
 fn has_content(path: &Path, bytes: &[u8]) -> bool {
     path.metadata().is_ok_and(|found| found.is_file() && found.len() == bytes.len() as u64)
         && fs::read(path).is_ok_and(|found| found == bytes)
@@ -302,7 +345,7 @@ mod tests {
             name,
             file,
             replaces,
-            moved_from: Vec::new(),
+            moved_from: None,
         });
         write_all(&targets.collect::<Vec<_>>()).map(drop)
     }

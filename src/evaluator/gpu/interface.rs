@@ -34,6 +34,13 @@ pub(crate) struct Variable {
     pub(super) fields: Vec<Field>,
 }
 
+impl Variable {
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_elements_of_two_bytes(&self) -> bool {
+        self.fields.iter().any(|field| field.axes.first().is_some_and(|axis| axis.stride == 2))
+    }
+}
+
 /// The numbers of a variable, or of one member of its structures, seen as a strided array.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Field {

@@ -112,11 +112,15 @@ impl Programs {
             None => Place::Here,
         };
         let (plan, class) = self.blocking(|it| it.plan(asked)).await?;
+        // A caller's own cache needs to know of a class that it has not named.
+        let mut chosen_class = None;
         let class = match class {
             ClassArg::Portable => Class::Portable,
             ClassArg::Device(name) => Class::Device(name),
             ClassArg::BestDevice => {
-                Class::Device(self.host.device_class(place, self.host.accepted()).await?)
+                let name = self.host.device_class(place, self.host.accepted()).await?;
+                chosen_class = Some(name.as_str().to_owned());
+                Class::Device(name)
             }
         };
         let answer = self.host.ask(Request { class, ..plan.request }).place(place).await?;
@@ -128,8 +132,12 @@ impl Programs {
                 outputs.push(json!({ "name": name, "dtype": dtype, "shape": shape, "data": data }));
             }
         }
-        let origin = origin_name(answer.origin);
-        Ok(json!({ "outputs": outputs, "origin": origin, "id": answer.id.to_string() }))
+        Ok(json!({
+            "outputs": outputs,
+            "origin": origin_name(answer.origin),
+            "id": answer.id.to_string(),
+            "chosen_class": chosen_class,
+        }))
     }
 
     async fn unpack(

@@ -2,7 +2,7 @@
 //!
 //! Requests and replies are released and cannot grow. So from ABI 3 on, one name of a file is
 //! reserved, and the program never sees it. As an input it holds the [`MountTable`]. As an output
-//! it lists the inputs that the program has removed, and is absent if there are none.
+//! it holds the [`NameChanges`], and is absent if there are none.
 
 use std::collections::BTreeMap;
 
@@ -53,11 +53,22 @@ pub(crate) fn reserved_file() -> RelPath {
     RelPath(RESERVED_FILE.into())
 }
 
-/// The content of the reserved output: each path ends with NUL. Give the paths in sorted order.
-pub(crate) fn encode_removed<'a>(paths: impl IntoIterator<Item = &'a str>) -> Bytes {
-    paths.into_iter().flat_map(|path| path.bytes().chain([0])).collect()
+/// What a program has done that the files of its reply do not show. All lists are sorted.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NameChanges {
+    /// The input files and directories that are no longer at their paths.
+    pub(crate) removed: Vec<String>,
+    /// The old paths of input files, by their new ones.
+    pub(crate) moved_from: BTreeMap<RelPath, RelPath>,
+    pub(crate) new_directories: Vec<RelPath>,
 }
 
-pub(crate) fn decode_removed(bytes: &[u8]) -> Vec<String> {
-    String::from_utf8_lossy(bytes).split_terminator('\0').map(str::to_owned).collect()
+impl NameChanges {
+    pub(crate) fn encode(&self) -> Bytes {
+        postcard::to_stdvec(self).expect("plain values into memory always encode").into()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
+    }
 }

@@ -426,6 +426,20 @@ class Exchange:
         """The function has used something that cannot be tracked."""
         self._track({"kind": "volatile"})
 
+    def note_module(self, path: str) -> None:
+        """The function runs the wasm module at this path."""
+        finish(self._track_variable(_inputs.MODULE + path, blocking=True))
+
+    async def _check_modules(self) -> None:
+        """The node has read them later than this side. It records nothing if a value differs."""
+        names = {read.get("name", "") for read, _ in self._reads}
+        modules = {name for name in names if name.startswith(_inputs.MODULE)}
+        for name in modules:
+            await self._track_variable(name, self._blocking)
+        # Running a module is no sign that the function reads its inputs through a `Call`.
+        if modules and modules == names and self.request["class"] == "tracked":
+            self._is_volatile |= not self._has_children
+
     def note_input(self, given: object) -> None:
         """The consumer of a stream has sent or thrown this, unless it is `None`."""
         if given is not None:
@@ -476,6 +490,7 @@ class Exchange:
                     "uses was assigned while it ran; add a `version` if that does not matter"
                 )
             self._warn_if_never_cached()
+            await self._check_modules()
             try:
                 end = await self._record(await self._encode(value))
             except (TypeError, Error) as error:

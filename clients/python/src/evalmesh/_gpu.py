@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 
 from ._errors import Error
 from ._http import Connection, finish
-from ._paths import note_untracked
+from ._paths import note_uncached, note_untracked
 from ._programs import next_event, start
 from ._values import untag
 
@@ -158,6 +158,8 @@ async def _receive(response: Connection) -> Arrays:
         name = ""
         while name != "end":
             name, end = await next_event(response)
+    if chosen := end["chosen_class"]:
+        note_uncached(f'lets the node choose a GPU; pass `device_class="{chosen}"`')
     arrays = Arrays()
     arrays.origin = end["origin"]
     arrays.id = end["id"]

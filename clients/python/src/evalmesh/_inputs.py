@@ -3,6 +3,7 @@
 Other clients find these unset, so they do not use an answer that depends on one.
 """
 
+import hashlib
 import os
 import sys
 from typing import Any
@@ -14,6 +15,8 @@ from ._walk import Walk, Way
 # A result that only Python can read depends on it.
 PYTHON = "the caller is Python"
 CHECKOUT = "the path of the checkout"
+# Stands for the content of a wasm module, whose path follows.
+MODULE = "the module "
 # Stands for the code of a class, such as that of an argument of a nested call.
 _CLASS = "the class "
 _walked: dict[type, Code] = {}
@@ -25,6 +28,8 @@ def value(name: str, home: Home) -> str | None:
         return home.root
     if name == PYTHON:
         return "yes"
+    if name.startswith(MODULE):
+        return _module(name.removeprefix(MODULE), home)
     if not name.startswith(_CLASS):
         return os.environ.get(name)
     kind = _class_named(name)
@@ -35,6 +40,18 @@ def name_of(kind: type) -> str | None:
     """The variable for the code of a class, if a lookup can find the class by its name."""
     name = f"{_CLASS}{kind.__module__}:{kind.__qualname__}"
     return name if _class_named(name) is kind else None
+
+
+def _module(path: str, home: Home) -> str:
+    # In another checkout, the same code may arrive at another absolute path.
+    place = (home.root or os.getcwd()) if os.path.isabs(path) else ""
+    if not os.path.isfile(path):
+        return f"no file {place}"
+    try:
+        with open(path, "rb") as file:
+            return f"{hashlib.sha256(file.read()).hexdigest()} {place}"
+    except OSError:
+        return f"unreadable {place}"
 
 
 def _class_named(name: str) -> type | None:

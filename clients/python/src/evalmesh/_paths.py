@@ -35,17 +35,18 @@ def _mounts_below(directories: list[str]) -> list[str]:
     return [point for point in points if point.startswith(prefixes)]
 
 
-def note_untracked(is_only_module: bool = False) -> None:
-    """A program's files are no inputs of the tool that runs it, whose answer would go stale.
+def note_module(path: str | os.PathLike[str]) -> None:
+    """Makes a wasm module an input of the tool that runs it."""
+    for run in _variants.possibly_running():
+        run.note_module(os.fspath(path))
 
-    A module alone leaves the tool cached, since tapes of version 0.1 have such calls.
-    """
-    run = _variants.running()
-    if run is None:
-        return
-    if is_only_module:
-        effect = "does not run again when its wasm module changes"
-    else:
+
+def note_untracked() -> None:
+    """A program's files are no inputs of the tool that runs it, whose answer would go stale."""
+    note_uncached("gives paths to a program; give the contents, read through its `Call`")
+
+
+def note_uncached(reason: str) -> None:
+    for run in _variants.possibly_running():
         run.note_volatile()
-        effect = "is not cached if it gives paths to a program"
-    warn_once(f"a tool {effect}; give the contents, read through its `Call`")
+        warn_once(f"a tool is not cached if it {reason}")

@@ -10,7 +10,7 @@ from typing import Any, Literal
 from . import _node, _variants
 from ._errors import Error, NodeLost, ProgramError, Trap, Unavailable, from_json, warn_once
 from ._http import Connection, finish
-from ._paths import absolute, inodes, note_untracked
+from ._paths import absolute, inodes, note_module, note_untracked
 from ._values import untag
 
 Module = str | os.PathLike[str] | bytes
@@ -177,8 +177,8 @@ async def _start(route: str, request: dict[str, Any], blocking: bool) -> Connect
     directories = list(request.get("dirs", {}).values())
     files = [path for it in (request, *request.get("inputs", ())) for path in _paths_of(it)]
     module = [request["module"]] if isinstance(request["module"], str) else []
-    if module or files or directories:
-        note_untracked(is_only_module=not (files or directories))
+    if files or directories:
+        note_untracked()
     try:
         checked = request | {"inodes": inodes(module + files, directories)}
         return await start(route, checked, blocking)
@@ -266,7 +266,7 @@ def _outcome(data: dict[str, Any], check: bool) -> Output | Trap:
 
 def _noted(error: Error) -> Error:
     """An error is not cached, so neither is a tool that catches it."""
-    if run := _variants.running():
+    for run in _variants.possibly_running():
         run.note_volatile()
     return error
 
@@ -285,6 +285,8 @@ def _request(
     files: Files | None,
     dirs: Directories | None,
 ) -> dict[str, Any]:
+    if not isinstance(module, bytes):
+        note_module(module)
     return _given(
         module=module if isinstance(module, bytes) else absolute(module),
         args=_list(args),

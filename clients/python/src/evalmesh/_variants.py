@@ -38,6 +38,8 @@ class Run(Protocol):
 
     def note_volatile(self) -> None: ...
 
+    def note_module(self, path: str) -> None: ...
+
     # What `next_number` gave before the run.
     began: int
 
@@ -45,6 +47,7 @@ class Run(Protocol):
 # The innermost call whose function is running.
 current: contextvars.ContextVar[Any] = contextvars.ContextVar("call", default=None)
 _by_name: "dict[str, weakref.WeakSet[Variant]]" = {}
+_started: "weakref.WeakSet[Run]" = weakref.WeakSet()
 _numbers = itertools.count()
 # Reentrant, because a finalizer may define a tool.
 _lock = threading.RLock()
@@ -69,9 +72,19 @@ def running() -> Run | None:
     return run if run and run.is_memoised and not run.is_closed else None
 
 
+def possibly_running() -> list[Run]:
+    """As `running`, but a thread that is in no call may work for any of them."""
+    if current.get() or threading.current_thread() is threading.main_thread():
+        return [run] if (run := running()) else []
+    with _lock:
+        return [run for run in _started if run.is_memoised and not run.is_closed]
+
+
 @contextlib.contextmanager
 def within(run: Run) -> Iterator[None]:
     """Makes a run the parent of the tools that are called meanwhile."""
+    with _lock:
+        _started.add(run)
     token = current.set(run)
     try:
         yield

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::{
-    BufferSpec, ClassArg, DEFAULT_STRIDE, Scalar, read_text, resolve_buffers, usage_error,
+    BufferSpec, ClassArg, Scalar, default_stride, read_text, resolve_buffers, usage_error,
 };
 use crate::cli::programs::files;
 use crate::cli::{Failure, exit};
@@ -106,14 +106,15 @@ pub(super) fn read(path: &Path) -> Result<(GpuProgram, Vec<BufferSpec>, ClassArg
     let specs = file.convert(&manifest.bindings, |table| table.to_spec(dir))?;
     let bindings = resolve_buffers(&specs)
         .map_err(|(index, failure)| file.at_part(Part::Binding(index), failure))?;
-    let mut stages = Vec::new();
-    for stage in manifest.stages.iter().map(Spanned::get_ref) {
-        let dispatches = file.convert(&stage.dispatches, |table| table.to_dispatch(&bindings))?;
-        stages.push(Stage { repeat: stage.repeat.unwrap_or(1), dispatches });
-    }
     let shader = resolve_inside(dir, manifest.shader.get_ref())
         .and_then(|path| read_text(&path))
         .map_err(|failure| file.at_part(Part::Shader, failure))?;
+    let mut stages = Vec::new();
+    for stage in manifest.stages.iter().map(Spanned::get_ref) {
+        let dispatches =
+            file.convert(&stage.dispatches, |table| table.to_dispatch(&shader, &bindings))?;
+        stages.push(Stage { repeat: stage.repeat.unwrap_or(1), dispatches });
+    }
     let program = GpuProgram { shader, bindings, stages };
     program.check_parts().map_err(|(part, error)| file.at_part(part, error.into()))?;
     Ok((program, specs, class))
@@ -280,7 +281,7 @@ impl BindingTable {
 }
 
 impl DispatchTable {
-    fn to_dispatch(&self, bindings: &[Binding]) -> Result<Dispatch, Failure> {
+    fn to_dispatch(&self, shader: &str, bindings: &[Binding]) -> Result<Dispatch, Failure> {
         let malformed = |why: &str| usage_error(&format!("dispatch of `{}`: {why}", self.entry));
         let groups = match (&self.groups, &self.cover) {
             (Some(counts), None) if (1..=3).contains(&counts.len()) => {
@@ -289,15 +290,15 @@ impl DispatchTable {
                 Groups::Fixed(groups)
             }
             (None, Some(name)) => {
-                let index = bindings
-                    .iter()
-                    .position(|binding| binding.name.as_str() == name)
-                    .and_then(|index| u32::try_from(index).ok());
-                Groups::Cover {
-                    binding: index
-                        .ok_or_else(|| malformed("there is no buffer with the name in `cover`"))?,
-                    stride: self.stride.unwrap_or(DEFAULT_STRIDE),
-                }
+                let (binding, covered) = (0..)
+                    .zip(bindings)
+                    .find(|(_, binding)| binding.name.as_str() == name)
+                    .ok_or_else(|| malformed("there is no buffer with the name in `cover`"))?;
+                let stride = match self.stride {
+                    Some(stride) => stride,
+                    None => default_stride(shader, covered)?,
+                };
+                Groups::Cover { binding, stride }
             }
             _ => {
                 return Err(malformed(

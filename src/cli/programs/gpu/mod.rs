@@ -17,7 +17,7 @@ use bytes::Bytes;
 pub(crate) use self::arrays::{GpuRun, OutputFiles};
 use crate::cli::{Failure, exit};
 use crate::error::EvalError;
-use crate::evaluator::gpu::arrays::{ClassArg, Grid, Scalar, describe, npy};
+use crate::evaluator::gpu::arrays::{ClassArg, Grid, Scalar, Variable, describe, npy};
 use crate::evaluator::gpu::{Binding, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
 use crate::request::{Class, Program, RelPath, Request, Slot, Source};
 
@@ -177,7 +177,7 @@ fn from_options(path: &Path, entry: Option<String>, args: &GpuArgs) -> Result<Gp
         let bindings = resolve_buffers(&buffers).map_err(|(_, failure)| failure)?;
         let groups = match groups {
             Some(groups) => Groups::Fixed(groups),
-            None => default_groups(&bindings)?,
+            None => default_groups(&shader, &bindings)?,
         };
         let entry = entry.as_deref().unwrap_or("main").to_owned();
         let stages = vec![Stage { repeat: 1, dispatches: vec![Dispatch { entry, groups }] }];
@@ -262,14 +262,24 @@ fn resolve_buffers(specs: &[BufferSpec]) -> Result<Vec<Binding>, (usize, Failure
     Ok(bindings)
 }
 
-/// As many workgroups as the first output needs, with one invocation for every four bytes.
-fn default_groups(bindings: &[Binding]) -> Result<Groups, Failure> {
+/// As many workgroups as the first output needs, with one invocation for each number.
+fn default_groups(shader: &str, bindings: &[Binding]) -> Result<Groups, Failure> {
     let output =
         bindings.iter().position(Binding::is_output).and_then(|index| u32::try_from(index).ok());
     let binding = output.ok_or_else(|| {
         usage_error("there is no output buffer; add one, for example with --bind 1=out:4096")
     })?;
-    Ok(Groups::Cover { binding, stride: DEFAULT_STRIDE })
+    Ok(Groups::Cover { binding, stride: default_stride(shader, &bindings[binding as usize])? })
+}
+
+/// Four bytes, unless that would leave half of an array of `f16` without invocations.
+fn default_stride(shader: &str, covered: &Binding) -> Result<u32, EvalError> {
+    // Describing a shader starts a process.
+    if !shader.contains("f16") {
+        return Ok(DEFAULT_STRIDE);
+    }
+    let has_halves = describe(shader)?.at(covered).is_ok_and(Variable::has_elements_of_two_bytes);
+    Ok(if has_halves { 2 } else { DEFAULT_STRIDE })
 }
 
 fn read_text(path: &Path) -> Result<String, Failure> {

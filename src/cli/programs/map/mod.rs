@@ -106,6 +106,9 @@ pub(crate) fn run(args: &MapArgs) -> Result<u8, Failure> {
         } else {
             let programs = program::Programs::new(args, words).await?;
             let result = run_all(args, listed, &programs).await;
+            if listed.is_none() {
+                programs.warn_of_changed_directories();
+            }
             programs.close().await;
             result
         }
@@ -198,6 +201,11 @@ async fn run_all<R: Runner>(
             };
             has_failed |= !job.as_ref().is_ok_and(|job| job.failure.is_none());
             let is_read = bar.suspend(|| print(args, &input, job))?;
+            let writes_files =
+                !args.run.dirs.is_empty() || args.run.printing.output_dir().is_some();
+            if !is_read && writes_files {
+                note!("evalmesh: the output is closed, so no job after {input:?} writes its files");
+            }
             if !is_read || (args.halt && has_failed) {
                 break;
             }

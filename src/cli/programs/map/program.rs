@@ -12,12 +12,12 @@ use serde_json::json;
 use super::outputs::Outputs;
 use super::template::{fill, has_placeholder};
 use super::{Job, MapArgs, Runner};
-use crate::cli::Failure;
 use crate::cli::programs::answer::{answer_json, data, sole_file};
 use crate::cli::programs::files;
 use crate::cli::programs::files::{Mounts, NamedFile};
 use crate::cli::programs::shader::Shader;
 use crate::cli::programs::{live, run};
+use crate::cli::{Failure, note};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
@@ -45,6 +45,8 @@ pub(super) struct Programs<'a> {
     /// With placeholders: the arguments, and the options `--file` that have any.
     arguments: Vec<String>,
     files: Vec<String>,
+    /// The path of the standard input, unless `request` has it.
+    stdin: Option<&'a str>,
     outputs: RefCell<Outputs>,
 }
 
@@ -57,7 +59,14 @@ impl<'a> Programs<'a> {
         arguments.extend((!is_used && files.is_empty()).then(|| "{}".to_owned()));
         args.run.refuse_command_options()?;
         let mut mounts = files::parse_mounts(&args.run.dirs, &args.run.read_only_dirs)?;
-        let (request, shader) = run::build_request(&args.run, &[], &shared, &mut mounts)?;
+        let (mut request, shader) = run::build_request(&args.run, &[], &shared, &mut mounts)?;
+        // A pipe can be read only once.
+        let mut stdin = args.stdin.as_deref();
+        if let Some(path) =
+            stdin.take_if(|it| Path::new(it).metadata().is_ok_and(|it| !it.is_file()))
+        {
+            request = request.stdin(files::read(Path::new(path))?);
+        }
         let node = args.run.node.open(&request.capabilities).await?;
         let place = node.place_named(args.run.on.as_deref().unwrap_or("anywhere")).await?;
         let mut request = shader.with_class(request, &node, place).await?;
@@ -88,8 +97,20 @@ impl<'a> Programs<'a> {
             mounts,
             arguments,
             files,
+            stdin,
             outputs: RefCell::default(),
         })
+    }
+
+    /// Whoever sends the inputs one by one may expect a job to see what was written before.
+    pub(super) fn warn_of_changed_directories(&self) {
+        if let Some(path) = self.mounts.changed_meanwhile() {
+            let path = crate::cli::printable(&path.to_string_lossy());
+            note!(
+                "evalmesh: {path} has changed meanwhile, but all jobs got the directories as they \
+                 were at the start; `--file {{}}` is read for each job"
+            );
+        }
     }
 
     pub(super) async fn close(self) {
@@ -103,7 +124,7 @@ impl<'a> Programs<'a> {
             request = files::add_file(request, &name, &path)?;
             self.shader.check_file(&request, &name, &path)?;
         }
-        Ok(match &self.args.stdin {
+        Ok(match self.stdin {
             Some(path) => request.stdin(files::read(Path::new(&fill(path, input)))?),
             None => request,
         })

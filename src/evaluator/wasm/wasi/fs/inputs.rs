@@ -1,6 +1,6 @@
 //! Fills the file system with the inputs of a request, and compares it with them at the end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use crate::error::{EvalError, Refusal};
 use crate::evaluator::Job;
 use crate::id::Digest;
 use crate::payload::Payload;
-use crate::request::mounts::{self, Access, MountTable, RESERVED_FILE};
+use crate::request::mounts::{self, Access, MountTable, NameChanges, RESERVED_FILE};
 use crate::request::{RelPath, Request, Slot, Source, WasmAbi};
 
 /// An empty directory that every program gets for temporary files.
@@ -26,7 +26,7 @@ pub(super) struct Inputs {
     /// By the [`FileId`] that each had at the start.
     pub(super) files: Vec<(RelPath, Bytes)>,
     /// Also those that paths imply. Only filled if the request has a mount table.
-    directories: Vec<String>,
+    directories: BTreeSet<String>,
 }
 
 impl Inputs {
@@ -62,7 +62,7 @@ impl FileSystem {
             directory_paths: BTreeMap::from([(1, String::new())]),
             files: Vec::new(),
             free_ids: Vec::new(),
-            inputs: Inputs { request, files: Vec::new(), directories: Vec::new() },
+            inputs: Inputs { request, files: Vec::new(), directories: BTreeSet::new() },
             mounts: None,
             timeline: Timeline::default(),
             last_directory_inode: 1,
@@ -112,7 +112,12 @@ impl FileSystem {
         if self.entries.insert(name.to_owned(), Entry::File(self.files.len())).is_some() {
             return Err(file_directory_conflict(name));
         }
-        self.files.push(File { data: Data::Input(bytes.clone()), ref_count: 1, is_output: false });
+        self.files.push(File {
+            data: Data::Input(bytes.clone()),
+            ref_count: 1,
+            is_output: false,
+            is_new: false,
+        });
         self.inputs.files.push((path.clone(), bytes.clone()));
         Ok(())
     }
@@ -140,17 +145,16 @@ impl FileSystem {
     }
 
     /// The files that are new or differ from the input at their path, sorted by path. If the
-    /// request has a mount table, the reserved file lists the inputs that are gone.
+    /// request has a mount table, also all that were moved, and the reserved file.
     pub(in super::super) fn into_changed(mut self) -> Vec<(RelPath, Bytes)> {
         let mut changed = Vec::new();
         if !self.timeline.has_changes() {
             return changed;
         }
-        if self.mounts.is_some() {
-            let removed = self.removed_inputs();
-            if !removed.is_empty() {
-                changed.push((mounts::reserved_file(), mounts::encode_removed(removed)));
-            }
+        let names =
+            if self.mounts.is_some() { self.name_changes() } else { NameChanges::default() };
+        if names != NameChanges::default() {
+            changed.push((mounts::reserved_file(), names.encode()));
         }
         let inputs: BTreeMap<_, _> = self.inputs.files.into_iter().collect();
         for (path, entry) in &self.entries {
@@ -163,12 +167,36 @@ impl FileSystem {
                 Data::Written(bytes) => std::mem::take(bytes).into(),
             };
             let path: RelPath = path.parse().expect("every path in the map is normalised");
-            if inputs.get(&path) != Some(&bytes) {
+            // On the host, what a moved file replaces may be a symlink to its old place.
+            if inputs.get(&path) != Some(&bytes) || names.moved_from.contains_key(&path) {
                 changed.push((path, bytes));
             }
         }
         changed.sort_by(|(one, _), (other, _)| one.cmp(other));
         changed
+    }
+
+    fn name_changes(&self) -> NameChanges {
+        let removed = self.removed_inputs().into_iter().map(str::to_owned).collect();
+        let mut changes = NameChanges { removed, ..NameChanges::default() };
+        for (path, entry) in &self.entries {
+            let parsed = || path.parse().expect("every path in the map is normalised");
+            match *entry {
+                Entry::File(id) if !self.files[id].is_new => {
+                    let (old, _) = &self.inputs.files[id];
+                    if old.as_str() != path {
+                        changes.moved_from.insert(parsed(), old.clone());
+                    }
+                }
+                Entry::Directory(_)
+                    if path != TEMP_DIRECTORY && !self.inputs.directories.contains(path) =>
+                {
+                    changes.new_directories.push(parsed());
+                }
+                Entry::File(_) | Entry::Directory(_) => {}
+            }
+        }
+        changes
     }
 
     /// The sorted paths of inputs at which there is no longer an entry of the same kind.

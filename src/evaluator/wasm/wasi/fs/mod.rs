@@ -70,6 +70,8 @@ struct File {
     ref_count: usize,
     /// Whether the program created, changed or moved it.
     is_output: bool,
+    /// Whether the program created it. Otherwise its id is its index among the inputs.
+    is_new: bool,
 }
 
 /// The files and directories of one evaluation.
@@ -191,7 +193,8 @@ impl FileSystem {
     pub(super) fn create(&mut self, path: &str) -> Result<FileId, HostError> {
         self.check_replaceable(path)?;
         let id = self.free_ids.pop().unwrap_or(self.files.len());
-        let file = File { data: Data::Written(Vec::new()), ref_count: 1, is_output: false };
+        let file =
+            File { data: Data::Written(Vec::new()), ref_count: 1, is_output: false, is_new: true };
         match self.files.get_mut(id) {
             Some(slot) => *slot = file,
             None => self.files.push(file),
@@ -206,18 +209,19 @@ impl FileSystem {
         Ok(id)
     }
 
-    /// Marks a file as an output, subject to two limits. [`MAX_OUTPUT_FILES`] is the same for every
-    /// evaluation, so the program may see it as an errno. `max_outputs` varies between callers and
+    /// Marks a file as an output, subject to two limits. `max_outputs` varies between callers and
     /// must not influence the reply, which they share through the cache, so exceeding it ends the
-    /// evaluation.
+    /// evaluation. So does [`MAX_OUTPUT_FILES`] from ABI 3 on, since programs ignore a failed flush.
     fn mark_as_output(&mut self, id: FileId) -> Result<(), HostError> {
         if !self.files[id].is_output {
-            // The reply must have room for the list of removed inputs.
-            if self.output_count + usize::from(self.mounts.is_some()) >= MAX_OUTPUT_FILES {
+            if self.abi == WasmAbi::V2 && self.output_count >= MAX_OUTPUT_FILES {
                 return Err(Errno::Nospc.into());
             }
-            if self.output_count as u64 >= self.max_outputs {
-                return Err(LimitHit::Files { bound: self.max_outputs }.into());
+            // The reply must have room for the reserved file.
+            let room = MAX_OUTPUT_FILES - usize::from(self.mounts.is_some());
+            let bound = self.max_outputs.min(room as u64);
+            if self.output_count as u64 >= bound {
+                return Err(LimitHit::Files { bound }.into());
             }
             self.output_count += 1;
             self.files[id].is_output = true;
@@ -291,7 +295,7 @@ impl FileSystem {
             return Err(Errno::Nametoolong.into());
         }
         if self.abi >= WasmAbi::V3 {
-            self.check_move(&moved_entries, to)?;
+            self.check_move(moved, to)?;
         }
         // A moved input file is an output at its new path.
         for (_, entry) in &moved_entries {
@@ -315,22 +319,14 @@ impl FileSystem {
         Ok(())
     }
 
-    /// Refuses a move before any of its files counts as an output. The first entry goes to `to`.
-    fn check_move(&self, entries: &[(String, Entry)], to: &str) -> Result<(), Errno> {
-        match (entries[0].1, self.get(to)) {
-            (Entry::Directory(_), Some(Entry::File(_))) => return Err(Errno::Notdir),
-            (Entry::File(_), Some(Entry::Directory(_))) => return Err(Errno::Isdir),
-            _ if self.subtree(to).next().is_some() => return Err(Errno::Notempty),
-            _ => {}
+    /// Refuses a move before any of its files counts as an output.
+    fn check_move(&self, moved: Entry, to: &str) -> Result<(), Errno> {
+        match (moved, self.get(to)) {
+            (Entry::Directory(_), Some(Entry::File(_))) => Err(Errno::Notdir),
+            (Entry::File(_), Some(Entry::Directory(_))) => Err(Errno::Isdir),
+            _ if self.subtree(to).next().is_some() => Err(Errno::Notempty),
+            _ => Ok(()),
         }
-        let new_outputs = entries
-            .iter()
-            .filter(|(_, entry)| matches!(entry, Entry::File(id) if !self.files[*id].is_output))
-            .count();
-        if self.output_count + new_outputs + usize::from(self.mounts.is_some()) > MAX_OUTPUT_FILES {
-            return Err(Errno::Nospc);
-        }
-        Ok(())
     }
 
     /// Adds a reference to a file, for a new descriptor.

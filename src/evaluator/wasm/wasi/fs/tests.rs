@@ -4,7 +4,7 @@ use super::*;
 use crate::error::EvalError;
 use crate::evaluator::Job;
 use crate::request::mounts::Access::{self, ReadOnly, Writable};
-use crate::request::mounts::{RESERVED_FILE, decode_removed};
+use crate::request::mounts::{NameChanges, RESERVED_FILE};
 use crate::request::{Program, Request};
 
 const SECOND: u64 = 1_000_000_000;
@@ -168,7 +168,12 @@ fn moved_inputs_are_outputs_and_with_mounts_their_old_names_are_listed() {
     let mut mounted = outputs(&[("", Writable)]);
     let (path, list) = mounted.remove(1);
     assert_eq!(path.as_str(), RESERVED_FILE);
-    assert_eq!(decode_removed(&list), ["a", "d", "d/e", "d/e/f", "kind"]);
+    let names = NameChanges::decode(&list).unwrap();
+    assert_eq!(names.removed, ["a", "d", "d/e", "d/e/f", "kind"]);
+    assert_eq!(names.new_directories, ["kind", "z", "z/e"].map(|it| it.parse().unwrap()));
+    let moves: Vec<_> =
+        names.moved_from.iter().map(|(to, from)| [to.as_str(), from.as_str()]).collect();
+    assert_eq!(moves, [["+", "a"], ["z/e/f", "d/e/f"]]);
     assert_eq!(mounted, moved);
 }
 
@@ -177,7 +182,7 @@ fn the_list_of_removed_inputs_fits_into_a_full_reply() {
     let mut fs = new(&[("a", "")], &[("", Writable)]);
     fs.unlink("a").unwrap();
     let error = (0..=MAX_OUTPUT_FILES).find_map(|number| fs.create(&number.to_string()).err());
-    assert_eq!(error, Some(Errno::Nospc.into()));
+    assert_eq!(error, Some(LimitHit::Files { bound: MAX_OUTPUT_FILES as u64 - 1 }.into()));
     assert_eq!(fs.into_changed().len(), MAX_OUTPUT_FILES);
 }
 
@@ -187,9 +192,15 @@ fn a_failed_rename_uses_up_no_outputs() {
     for number in 1..MAX_OUTPUT_FILES {
         fs.create(&number.to_string()).unwrap();
     }
-    assert_eq!(fs.rename("d", "new"), Err(Errno::Nospc.into()));
     assert_eq!(fs.rename("e", "d"), Err(Errno::Notempty.into()));
     assert_eq!(fs.rename("e", "1"), Err(Errno::Notdir.into()));
     assert_eq!(fs.rename("e/a", "d"), Err(Errno::Isdir.into()));
     assert!(fs.create("last").is_ok());
+}
+
+#[test]
+fn a_file_that_is_moved_over_its_equal_is_an_output() {
+    let mut fs = new(&[("d/a", "same"), ("d/b", "same")], &[("d", Writable)]);
+    fs.rename("d/a", "d/b").unwrap();
+    assert!(fs.into_changed().iter().any(|(path, _)| path.as_str() == "d/b"));
 }
