@@ -319,14 +319,20 @@ def test_the_dispatch_follows_an_index_with_x_as_the_row(size):
         @group(0) @binding(1) var<storage, read_write> y: array<u32>;
         @compute @workgroup_size(1) fn main({ID}) {{ y[id.x * u32(p.size.y) + id.y] = id.x; }}"""
     inputs = {"p": {"gain": 1, "size": [3, 7]}}
-    same(evalmesh.gpu(text, inputs, {"y": (3, 7)})["y"], np.indices((3, 7), np.uint32)[0])
+    for grid in (None, "y"):
+        rows = evalmesh.gpu(text, inputs, {"y": (3, 7)}, grid=grid)["y"]
+        same(rows, np.indices((3, 7), np.uint32)[0])
     with pytest.raises(evalmesh.Error, match="give a `grid`"):
         evalmesh.gpu(text, inputs, {"y": (7, 3)})
 
 
-@pytest.mark.parametrize("zeros", ["vec2i()", "vec2<i32>( /* none */ )", "vec2()"])
+@pytest.mark.parametrize(
+    "zeros", ["vec2i()", "vec2<i32>( /* none */ )", "vec2()", "V()", "vec4i().xy", "S().v[1]"]
+)
 def test_a_vector_of_zeros_fills_its_part_of_a_constant(zeros):
     text = shader("array<i32>", "array<i32>", f"const v = vec4({zeros}, 3, 4); y[id.x] = v.z;")
+    text += "alias V = vec2i; struct T { b: bool, u: u32, h: f16, m: array<mat2x3f, 2> }"
+    text += "struct S { t: array<T, 2>, v: array<V, 2> }"
     assert evalmesh.gpu(text, {"x": [0]}, {"y": 1})["y"].tolist() == [3]
 
 
@@ -350,3 +356,10 @@ def test_the_default_stride_covers_all_halves():
     np.ones(64, np.float16).tofile("x")
     doubled = command("run --class device --bind 0=in:x --bind 1=out:128 s.wgsl")
     same(np.frombuffer(doubled, np.float16), np.full(64, 2, np.float16))
+
+
+def test_a_pointer_to_an_element_is_refused_with_its_line():
+    body = "var a: array<f32, 2>; f(&a[1]); y[id.x] = a[1];"
+    text = shader(body=body, more="fn f(p: ptr<function, f32>) { *p = 1; }")
+    with pytest.raises(evalmesh.Error, match=r"the whole variable.* in line 4"):
+        evalmesh.gpu(text, {"x": [1]}, {"y": 1})

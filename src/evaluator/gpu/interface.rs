@@ -15,6 +15,13 @@ pub(crate) struct Interface {
     pub(crate) is_portable: bool,
 }
 
+impl Interface {
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_several_dimensions(&self, entry: &str) -> bool {
+        self.entries.iter().any(|it| it.name == entry && it.dimensions > 1)
+    }
+}
+
 /// A variable that a buffer is bound to.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Variable {

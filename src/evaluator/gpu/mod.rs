@@ -39,6 +39,7 @@ mod registry;
 mod report;
 #[cfg(feature = "gpu")]
 mod shader;
+mod suspect;
 #[cfg(feature = "gpu")]
 pub(in crate::evaluator) mod worker;
 

@@ -17,6 +17,9 @@ use crate::request::{Program, RelPath, Request};
 
 /// The format version, which is the first byte of the encoding.
 const PROGRAM_V1: u8 = 1;
+/// The same form, for shaders that version 0.1 may compile wrongly. Those nodes refuse it, and
+/// their answers have other ids.
+const PROGRAM_V2: u8 = 2;
 
 /// A WGSL compute program.
 ///
@@ -130,7 +133,8 @@ impl GpuProgram {
     /// The canonical bytes: a version byte, then the postcard form.
     pub fn encode(&self) -> Result<Vec<u8>, EvalError> {
         self.check()?;
-        postcard::to_extend(self, vec![PROGRAM_V1])
+        let is_suspect = super::suspect::may_be_miscompiled(&self.shader);
+        postcard::to_extend(self, vec![if is_suspect { PROGRAM_V2 } else { PROGRAM_V1 }])
             .map_err(|error| EvalError::Failed(error.to_string()))
     }
 
@@ -139,7 +143,7 @@ impl GpuProgram {
         let malformed = |why: &str| Refusal::Shader(format!("not a GPU program: {why}"));
         check_limit("bytes of the program", bytes.len(), limits::MAX_PROGRAM_BYTES)?;
         let (&version, body) = bytes.split_first().ok_or_else(|| malformed("it is empty"))?;
-        if version != PROGRAM_V1 {
+        if ![PROGRAM_V1, PROGRAM_V2].contains(&version) {
             return Err(malformed(&format!("format version {version} is not supported")).into());
         }
         let (program, rest) = postcard::take_from_bytes::<Self>(body)
@@ -149,7 +153,7 @@ impl GpuProgram {
         }
         program.check()?;
         // Postcard accepts overlong varints, which would give one program several hashes.
-        if program.encode()? != bytes {
+        if program.encode()?[1..] != *body {
             return Err(malformed("its encoding is not canonical").into());
         }
         Ok(program)

@@ -15,7 +15,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 pub(crate) use self::arrays::{GpuRun, OutputFiles};
-use crate::cli::{Failure, exit};
+use crate::cli::{Failure, exit, note, printable};
 use crate::error::EvalError;
 use crate::evaluator::gpu::arrays::{ClassArg, Grid, Scalar, Variable, describe, npy};
 use crate::evaluator::gpu::{Binding, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
@@ -124,6 +124,9 @@ pub(crate) fn build_request(
         from_options(path, entry, args)?
     };
     run.files = files.to_vec();
+    if let Some(program) = &run.program {
+        warn_of_flat_dispatch(program);
+    }
     let mut request = match &run.program {
         Some(program) => program.request()?,
         // The program depends on the shapes of the inputs.
@@ -142,6 +145,25 @@ pub(crate) fn build_request(
     request.options.approximate = args.approximate;
     request.options.steps = args.steps;
     Ok((request, run))
+}
+
+/// Version 0.1 ran such programs, and some of them are right. So they are not refused.
+fn warn_of_flat_dispatch(program: &GpuProgram) {
+    let dispatches = program.stages.iter().flat_map(|stage| &stage.dispatches);
+    let covering: Vec<_> =
+        dispatches.filter(|it| matches!(it.groups, Groups::Cover { .. })).collect();
+    // Describing a shader starts a process. The node reports what is wrong with it.
+    let may_read_y = [".y", ".z", ".xy", "[1"].iter().any(|it| program.shader.contains(it));
+    if !covering.is_empty()
+        && may_read_y
+        && let Ok(interface) = describe(&program.shader)
+        && let Some(flat) = covering.iter().find(|it| interface.has_several_dimensions(&it.entry))
+    {
+        note!(
+            "evalmesh: `{}` has several dimensions, but gets workgroups only along x; give `groups`",
+            printable(&flat.entry)
+        );
+    }
 }
 
 fn from_options(path: &Path, entry: Option<String>, args: &GpuArgs) -> Result<GpuRun, Failure> {

@@ -21,7 +21,8 @@ pub(crate) enum Grid {
 
 const NOT_OWN: &str =
     "the shader is not seen to write just one element of this shape in each invocation";
-const ADVICE: &str = "give a `grid`: the invocations in x, y and z, or the array to cover";
+const ADVICE: &str =
+    "give a `grid`: the invocations in x, y and z, or an array to cover with x along its last axis";
 
 impl Grid {
     pub(super) fn workgroups(
@@ -34,7 +35,7 @@ impl Grid {
         let counts = match self {
             Self::OfOutputs => of_outputs(entry, bound)?,
             Self::Like(name) => match bound.iter().find(|it| it.variable.name == *name) {
-                Some(array) => covering(entry, array)?,
+                Some(array) => in_order_of_index(entry, &covering(entry, array)?, bound),
                 None => return Err(refuse(format!("the grid is `{name}`, which is no variable"))),
             },
             Self::Invocations(counts) | Self::Workgroups(counts) => counts.clone(),
@@ -68,8 +69,13 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
         }
         return refuse(NOT_OWN);
     };
-    // Invocations along a direction that is read elsewhere may add to one element.
-    if entry.uses_whole_id && bound.iter().any(is_atomic) {
+    // Invocations along a direction that is read elsewhere may add to one element, or each write a
+    // part of it.
+    let has_parts = |it: &Bound<'_>| {
+        let fields = &it.variable.fields;
+        it.variable.is_writable && (fields.len() > 1 || fields.iter().any(|it| it.axes.len() > 1))
+    };
+    if entry.uses_whole_id && bound.iter().any(|it| is_atomic(it) || has_parts(it)) {
         return refuse(NOT_OWN);
     }
     let grid = covering(entry, first)?;
@@ -79,6 +85,14 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
         }
     }
     along_strides(factors, &grid, bound).map_or_else(|| refuse(NOT_OWN), Ok)
+}
+
+/// Reorders a grid if the shader is seen to step through an output in another order than x, y, z.
+fn in_order_of_index(entry: &EntryPoint, grid: &[usize], bound: &[Bound<'_>]) -> Vec<usize> {
+    let mut outputs = bound.iter().filter(|it| it.variable.is_writable);
+    let is_of_output = outputs.any(|it| covering(entry, it).is_ok_and(|it| it == grid));
+    let index = entry.own_index.as_ref().filter(|_| is_of_output);
+    index.and_then(|it| along_strides(&it.0, grid, bound)).unwrap_or_else(|| grid.to_vec())
 }
 
 /// Gives each of x, y and z the length of the axis along which it steps. `lengths` begins with the

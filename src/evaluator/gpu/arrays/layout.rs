@@ -176,7 +176,7 @@ impl Variable {
     }
 
     /// Checks a buffer that was written as a list of 32-bit numbers of one type, padding included.
-    /// With `may_wrap`, a structure of `u32` and `i32` takes the other type by its bits.
+    /// With `may_wrap`, a structure of several types takes the others by their bits.
     pub(crate) fn check_list(
         &self,
         name: &str,
@@ -203,7 +203,7 @@ impl Variable {
                 (Scalar::U32 | Scalar::I32, Scalar::F32) => {
                     let float = f32::from_bits(word);
                     let is_mixed = self.fields.iter().any(|it| it.scalar != Scalar::F32);
-                    is_mixed && !float.is_subnormal() && !float.is_nan()
+                    may_wrap && is_mixed && !float.is_subnormal() && !float.is_nan()
                 }
                 (given, wanted) => given == wanted,
             };

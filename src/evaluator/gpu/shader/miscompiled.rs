@@ -1,7 +1,10 @@
-//! Finds valid WGSL that naga 30 compiles to something else without an error.
+//! Finds valid WGSL that naga 30 compiles to something else without an error, or crashes at.
 
-use naga::valid::ModuleInfo;
-use naga::{AddressSpace, Expression, Module, Span, TypeInner, VectorSize};
+use naga::valid::{FunctionInfo, ModuleInfo};
+use naga::{AddressSpace, Expression, Function, Module, Span, Statement, TypeInner, VectorSize};
+
+use super::operands;
+use crate::evaluator::gpu::suspect::is_of_word;
 
 /// What is wrong, and where.
 pub(super) struct Fault {
@@ -10,50 +13,48 @@ pub(super) struct Fault {
 }
 
 pub(super) fn find(module: &Module, info: &ModuleInfo, text: &str) -> Option<Fault> {
-    in_bitcasts(module, info, text).or_else(|| in_layouts(module, text))
+    in_bitcasts(module, info, text)
+        .or_else(|| in_layouts(module, text))
+        .or_else(|| in_calls(module, info))
 }
 
-/// Turns `vec3f()` into `vec3f(0)`. Within a larger constant, naga takes the first for one number.
-pub(super) fn with_explicit_zeros(text: &str) -> String {
-    let missing_zero = |call: &str| {
-        let ty = call.strip_suffix(')')?.trim_end().strip_suffix('(')?.trim_end();
-        let (name, zero) = match ty.strip_suffix('>').and_then(|it| it.rsplit_once('<')) {
-            Some((_, scalar)) if !["f32", "f16", "i32", "u32", "bool"].contains(&scalar.trim()) => {
-                return None;
+/// naga's SPIR-V writer panics at a pointer to a member or an element as an argument.
+fn in_calls(module: &Module, info: &ModuleInfo) -> Option<Fault> {
+    let mut found = None;
+    for (function, types) in functions(module, info) {
+        operands::walk(&function.body, &mut |statement| {
+            let Statement::Call { arguments, .. } = statement else { return };
+            for &argument in arguments {
+                let is_part = matches!(
+                    function.expressions[argument],
+                    Expression::Access { .. } | Expression::AccessIndex { .. }
+                );
+                if is_part && types[argument].ty.inner_with(&module.types).pointer_space().is_some()
+                {
+                    found = Some(function.expressions.get_span(argument));
+                }
             }
-            Some((name, scalar)) => {
-                (name.trim_end(), if scalar.trim() == "bool" { "false" } else { "0" })
-            }
-            None => (ty, "0"),
-        };
-        let size = name.rsplit(|it| !is_of_word(it)).next()?.strip_prefix("vec")?;
-        matches!(size.as_bytes(), [b'2' | b'3'] | [b'2' | b'3', b'f' | b'h' | b'i' | b'u'])
-            .then_some(zero)
-    };
-    let mut explicit = String::new();
-    for piece in text.split_inclusive(')') {
-        explicit += piece;
-        if let Some(zero) = missing_zero(piece) {
-            explicit.insert_str(explicit.len() - 1, zero);
-        }
+        });
     }
-    explicit
+    Some(Fault { why: "pass a pointer to the whole variable, not to a part of it,", span: found? })
 }
 
-fn is_of_word(letter: char) -> bool {
-    letter.is_alphanumeric() || letter == '_'
+fn functions<'a>(
+    module: &'a Module,
+    info: &'a ModuleInfo,
+) -> impl Iterator<Item = (&'a Function, &'a FunctionInfo)> {
+    let helpers = module.functions.iter().map(|(handle, it)| (it, &info[handle]));
+    let entries = module.entry_points.iter().enumerate();
+    helpers.chain(entries.map(|(index, it)| (&it.function, info.get_entry_point(index))))
 }
 
 /// naga keeps the width of the operand, whatever type is asked for.
 fn in_bitcasts(module: &Module, info: &ModuleInfo, text: &str) -> Option<Fault> {
-    let helpers = module.functions.iter().map(|(handle, it)| (it, &info[handle]));
-    let entries = module.entry_points.iter().enumerate();
-    let entries = entries.map(|(index, it)| (&it.function, info.get_entry_point(index)));
     // The module may have lost the type, but the text has enabled it.
     if !text.split(|it| !is_of_word(it)).any(|word| word == "f16") {
         return None;
     }
-    for (function, types) in helpers.chain(entries) {
+    for (function, types) in functions(module, info) {
         for (handle, expression) in function.expressions.iter() {
             let Expression::As { expr, convert: None, .. } = *expression else { continue };
             let span = function.expressions.get_span(handle);

@@ -25,6 +25,7 @@ mod stores;
 #[cfg(test)]
 mod tests;
 mod tiles;
+mod zeros;
 
 use naga::{AddressSpace, ArraySize, Module, StorageAccess, TypeInner};
 

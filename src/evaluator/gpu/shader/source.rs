@@ -8,7 +8,7 @@ use naga::{Module, ScalarKind, ShaderStage, Span};
 
 use super::miscompiled::{self, Fault};
 use super::nesting::comment_end;
-use super::{check_nesting, internal_error, truncate_for_error};
+use super::{check_nesting, internal_error, truncate_for_error, zeros};
 use crate::error::Refusal;
 
 /// The optional parts of WGSL that a device has.
@@ -35,7 +35,7 @@ impl Source {
         check_nesting(text)?;
         // A comment that is never closed must stay an error.
         parse(text)?;
-        let mut text = miscompiled::with_explicit_zeros(&without_comments(text)?);
+        let mut text = zeros::spell_out(&without_comments(text)?)?;
         let mut module = parse(&text)?;
         if !module.overrides.is_empty() {
             text = overrides_as_constants(&text, &module)?;

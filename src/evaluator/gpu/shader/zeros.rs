@@ -1,0 +1,84 @@
+//! Spells out zero values: `vec3f()` becomes `vec3f(0)`.
+//!
+//! Within a larger constant vector, naga 30 takes a zero vector for one number. Such a vector can
+//! also come out of a zero matrix, array or structure, under any alias.
+
+use std::collections::BTreeMap;
+
+use naga::{ArraySize, Handle, Module, Scalar, ScalarKind, Type, TypeInner};
+
+use crate::error::Refusal;
+use crate::evaluator::gpu::limits::MAX_SHADER_BYTES;
+use crate::evaluator::gpu::suspect::zero_values;
+
+/// `text` must be valid, and have no comments.
+pub(super) fn spell_out(text: &str) -> Result<String, Refusal> {
+    let mut known = BTreeMap::new();
+    let mut explicit = String::new();
+    let mut copied = 0;
+    for (ty, end) in zero_values(text) {
+        let zeros = known.entry(ty).or_insert_with(|| arguments_for(text, ty));
+        explicit += &text[copied..end];
+        explicit += zeros.as_deref().unwrap_or_default();
+        copied = end;
+        if known.len() > MAX_TYPES || explicit.len() > 2 * MAX_SHADER_BYTES {
+            let why = "it has too many zero values such as `T()`; a `var` is zero without one";
+            return Err(Refusal::Shader(why.to_owned()));
+        }
+    }
+    Ok(explicit + &text[copied..])
+}
+
+/// The parser says what type is meant. `None` for a built-in function, or a very large type.
+fn arguments_for(text: &str, ty: &str) -> Option<String> {
+    let probe = format!("{text}\nvar<private> {PROBE} = {ty}();");
+    let module = naga::front::wgsl::parse_str(&probe).ok()?;
+    let mut variables = module.global_variables.iter();
+    let (_, variable) = variables.find(|(_, it)| it.name.as_deref() == Some(PROBE))?;
+    let bytes = module.types[variable.ty].inner.size(module.to_ctx());
+    if bytes > MAX_TYPE_BYTES { None } else { arguments(&module, variable.ty) }
+}
+
+fn arguments(module: &Module, ty: Handle<Type>) -> Option<String> {
+    let list = match module.types[ty].inner {
+        TypeInner::Scalar(scalar) | TypeInner::Vector { scalar, .. } => vec![zero(scalar)],
+        TypeInner::Matrix { columns, rows, scalar } => {
+            vec![zero(scalar); columns as usize * rows as usize]
+        }
+        TypeInner::Array { base, size: ArraySize::Constant(len), .. } => {
+            vec![value(module, base)?; len.get() as usize]
+        }
+        TypeInner::Struct { ref members, .. } => {
+            members.iter().map(|it| value(module, it.ty)).collect::<Option<_>>()?
+        }
+        _ => return None,
+    };
+    Some(list.join(","))
+}
+
+/// Its numbers are abstract, and take the types that the enclosing constructor has.
+fn value(module: &Module, ty: Handle<Type>) -> Option<String> {
+    let constructor = match module.types[ty].inner {
+        TypeInner::Vector { size, .. } => format!("vec{}", size as u8),
+        TypeInner::Matrix { columns, rows, .. } => format!("mat{}x{}", columns as u8, rows as u8),
+        TypeInner::Array { .. } => "array".to_owned(),
+        TypeInner::Struct { .. } => module.types[ty].name.clone()?,
+        _ => String::new(),
+    };
+    Some(format!("{constructor}({})", arguments(module, ty)?))
+}
+
+fn zero(scalar: Scalar) -> String {
+    match scalar.kind {
+        ScalarKind::Bool => "false",
+        ScalarKind::Float => "0.0",
+        _ => "0",
+    }
+    .to_owned()
+}
+
+const PROBE: &str = "evalmesh_zero";
+/// Each one costs another parse of the shader.
+const MAX_TYPES: usize = 128;
+/// Larger zero values are the initial values of variables, and no operands of constants.
+const MAX_TYPE_BYTES: u32 = 1024;
