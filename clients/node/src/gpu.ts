@@ -83,14 +83,21 @@ export async function gpu(
  * As `gpu` for each of `inputs`, on the GPUs of the fleet, `jobs` at a time. Yields the results in
  * order, with an error in the place of an input that has none.
  */
-export async function* gpuMap(
+export function gpuMap(
   shader: string,
   inputs: Iterable<GpuInputs> | AsyncIterable<GpuInputs>,
   outputs: Record<string, Shape> = {},
   { jobs = 8, on = "anywhere", ...options }: GpuOptions & { jobs?: number } = {},
 ): AsyncGenerator<GpuResult | EvalmeshError, void> {
   if (!(jobs >= 1)) throw invalid("jobs", "must be at least 1");
-  const request = requestOf(shader, outputs, { ...options, on });
+  return results(requestOf(shader, outputs, { ...options, on }), inputs, jobs);
+}
+
+async function* results(
+  request: object,
+  inputs: Iterable<GpuInputs> | AsyncIterable<GpuInputs>,
+  jobs: number,
+): AsyncGenerator<GpuResult | EvalmeshError, void> {
   const asValue = (error: unknown) =>
     error instanceof EvalmeshError ? error : new EvalmeshError("invalid", String(error));
   const open = [];

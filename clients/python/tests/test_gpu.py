@@ -363,3 +363,21 @@ def test_a_pointer_to_an_element_is_refused_with_its_line():
     text = shader(body=body, more="fn f(p: ptr<function, f32>) { *p = 1; }")
     with pytest.raises(evalmesh.Error, match=r"the whole variable.* in line 4"):
         evalmesh.gpu(text, {"x": [1]}, {"y": 1})
+
+
+def test_equal_strides_of_unrelated_factors_need_a_grid():
+    text = shader(body="y[id.z * 6 + id.y * u32(x[0]) * 3 + id.x] = 1;")
+    with pytest.raises(evalmesh.Error, match="give a `grid`"):
+        evalmesh.gpu(text, {"x": [2]}, {"y": (3, 1, 6)})
+
+
+@pytest.mark.parametrize(("name", "why"), [("x.csv", "is no array"), ("x.bin", "it has 8 bytes")])
+def test_a_manifest_checks_raw_files_beside_arrays(name, why):
+    Path("s.wgsl").write_text(shader("f32", body="y[id.x] = x;"))
+    Path(name).write_text("1.0,2.0\n")
+    np.save("y", np.zeros(2, np.float32))
+    Path("m.toml").write_text(f"""shader = "s.wgsl"
+        binding = [{{ binding = 0, name = "x", kind = "input", file = "{name}" }},
+            {{ binding = 1, name = "y", kind = "inout", file = "y.npy" }}]
+        stage = [{{ dispatch = [{{ entry = "main", cover = "y" }}] }}]""")
+    assert why in command("run --class device m.toml", status=125)

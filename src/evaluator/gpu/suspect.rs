@@ -10,7 +10,16 @@ pub(super) fn may_be_miscompiled(text: &str) -> bool {
         ["@align", "mat2x2", "mat3x2", "mat4x2"].iter().any(|it| text.contains(it));
     (may_nest_structures && has_odd_member)
         || text.contains("pack4xI8Clamp")
+        // A comment may hide that there is no argument.
+        || text.split('(').skip(1).any(begins_with_lone_comment)
         || zero_values(text).next().is_some()
+}
+
+fn begins_with_lone_comment(arguments: &str) -> bool {
+    let arguments = arguments.trim_start();
+    let end = if arguments.starts_with("//") { "\n" } else { "*/" };
+    let is_last = |(_, rest): (&str, &str)| rest.trim_start().starts_with([')', '/']);
+    arguments.starts_with('/') && arguments.split_once(end).is_none_or(is_last)
 }
 
 /// The type of each constructor without arguments, and the position of its closing parenthesis.
@@ -60,5 +69,6 @@ mod tests {
         let types: Vec<_> = zero_values(text).map(|(ty, _)| ty).collect();
         assert_eq!(types, ["V", "array<vec2<f32>, 2>"]);
         assert!(may_be_miscompiled(text));
+        assert!(may_be_miscompiled("vec3u(/* black */)"));
     }
 }

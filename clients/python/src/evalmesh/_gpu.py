@@ -89,12 +89,10 @@ def gpu_map(
     Yields the outputs in order, with an `Error` in the place of an input that has none.
     """
     request = _request(shader, None, outputs, options)
-    with contextlib.closing(_Map(request, inputs, jobs, blocking=True)) as running:
-        while (result := finish(running.next())) is not None:
-            yield result
+    return _Map(request, inputs, jobs, blocking=True).results()
 
 
-async def agpu_map(
+def agpu_map(
     shader: Shader,
     inputs: Iterable[Inputs],
     outputs: Mapping[str, Shape] | None = None,
@@ -104,9 +102,7 @@ async def agpu_map(
 ) -> AsyncIterator[Arrays | Error]:
     """As `gpu_map`, for asyncio."""
     request = _request(shader, None, outputs, options)
-    with contextlib.closing(_Map(request, inputs, jobs, blocking=False)) as running:
-        while (result := await running.next()) is not None:
-            yield result
+    return _Map(request, inputs, jobs, blocking=False).async_results()
 
 
 class _Map:
@@ -122,6 +118,16 @@ class _Map:
         self.jobs = jobs
         self.blocking = blocking
         self.open: collections.deque[Connection | Error] = collections.deque()
+
+    def results(self) -> Iterator[Arrays | Error]:
+        with contextlib.closing(self):
+            while (result := finish(self.next())) is not None:
+                yield result
+
+    async def async_results(self) -> AsyncIterator[Arrays | Error]:
+        with contextlib.closing(self):
+            while (result := await self.next()) is not None:
+                yield result
 
     async def next(self) -> Arrays | Error | None:
         """`None` after the last one."""

@@ -215,6 +215,8 @@ class Identity:
                 unfollowed.append(f"the cache of {helper_name}")
         if walk.has_inputs and walk.mentioned & _kinds.WORKERS and "ask" not in walk.mentioned:
             unfollowed.append("the inputs of the tools in its threads or processes")
+        if walk.runs_programs and walk.mentioned & _kinds.PROCESSES:
+            unfollowed.append("the files of the programs that its processes run")
         local, unknown = "", list(walk.unknown)
         if walk.local and has_code:
             other = Walk(self.home, texts=walk.texts)

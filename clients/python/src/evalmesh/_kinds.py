@@ -54,7 +54,8 @@ OF_FUNCTIONS = re.compile(
 # What the wrappers of tools, and those that dispatch, retry or cache, keep there.
 OF_WRAPPERS = re.compile(r"registry|retry|statistics|cache(_.*)?|options|sample|forget|answer")
 # Tools that these run are not nested.
-WORKERS = {"Thread", "Timer", "ThreadPool", "Pool", "Process", "ProcessPoolExecutor", "Parallel"}
+PROCESSES = {"Pool", "Process", "ProcessPoolExecutor", "Parallel"}
+WORKERS = {"Thread", "Timer", "ThreadPool", *PROCESSES}
 _LOADED_AT = time.time()
 
 
@@ -151,3 +152,9 @@ def public_name(value: Any) -> str:
     """Without the private modules, between which libraries move their code."""
     module = module_name(value).lstrip("_").partition("._")[0]
     return f"{module}.{getattr(value, '__qualname__', '')}"
+
+
+def runs_programs(value: object) -> bool:
+    """Whether it is one of this client's functions for wasm programs and shaders."""
+    modules = (f"{__package__}._programs", f"{__package__}._gpu")
+    return type(value) is types.FunctionType and value.__module__ in modules

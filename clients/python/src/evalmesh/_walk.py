@@ -70,6 +70,7 @@ class Walk:
         """The project's functions with `functools.cache`."""
         self.has_inputs = False
         """Whether the code reaches a tool that takes a `Call`."""
+        self.runs_programs = False
         self.local: dict[str, Any] = {}
         """What counts only without a tape, by name."""
         self.unknown: dict[str, None] = {}
@@ -330,6 +331,7 @@ class Walk:
 
     def _function(self, function: types.FunctionType, way: Way) -> str:
         tool, way = vars(function).get(TOOL), Way(way.name)
+        self.runs_programs |= _kinds.runs_programs(function)
         # `functools.wraps` copies the attributes of a tool to its wrapper.
         if tool and function.__globals__.get("__package__") == __package__:
             label, inner, has_key = tool.as_used()
@@ -520,6 +522,7 @@ class Walk:
         if issubclass(type(value), types.ModuleType) and len(chain) > 1:
             return self._in_library(value, chain[1:], way)
         if callable(value):
+            self.runs_programs |= _kinds.runs_programs(value)
             # Another tool warns itself, unless it is observed.
             self.has_draws |= _kinds.is_draw(value) and not self._is_quiet
             self._note_replacement(name, self.bindings.item(names, chain[0]))

@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{BufferSpec, locate};
-use crate::cli::Failure;
+use crate::cli::{Failure, note};
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::gpu::arrays::{
     Arguments, Array, ClassArg, Extent, Grid, Interface, Output, Value, Variable, describe, npy,
 };
 use crate::evaluator::gpu::{GpuProgram, Kind, Size};
+use crate::program_inputs::inner_name;
 use crate::reply::{OutputFile, Payload, Reply};
 use crate::request::{Request, Slot, Source};
 
@@ -65,12 +66,12 @@ impl GpuRun {
     }
 
     /// Refuses a file whose name promises numbers that the shader would not see.
-    pub(crate) fn check_file(path: &str, content: &[u8]) -> Result<(), Failure> {
+    fn check_file(path: &str, content: &[u8]) -> Result<(), Failure> {
         if npy::is_npy(content) {
             return Ok(());
         }
         let extension = Path::new(path).extension().unwrap_or_default();
-        if ["npy", "npz", "csv", "tsv", "txt", "json"]
+        if ["npy", "npz", "csv", "tsv", "txt", "json", "gz"]
             .iter()
             .any(|it| extension.eq_ignore_ascii_case(it))
         {
@@ -88,6 +89,7 @@ impl GpuRun {
         name: &str,
         path: &str,
     ) -> Result<(), Failure> {
+        let name = inner_name(name)?;
         let Some((_, payload)) = inputs(request).find(|it| it.0 == name) else { return Ok(()) };
         if !self.is_of_arrays(request) {
             return Ok(());
@@ -99,6 +101,7 @@ impl GpuRun {
     pub(crate) fn bind(&self, request: Request) -> Result<(Request, Option<OutputFiles>), Failure> {
         for (index, text) in self.files.iter().enumerate() {
             let (name, path) = text.split_once('=').unwrap_or((text, text));
+            let name = &*inner_name(name)?;
             let mut bound = self.buffers.iter().map(|spec| spec.binding.name.as_str());
             if self.program.is_none() && bound.any(|it| it == name) {
                 return Err(super::usage_error(&format!("`{name}` has both --bind and --file")));
@@ -115,6 +118,11 @@ impl GpuRun {
             }
             self.check_input(&request, name, path)?;
         }
+        for spec in &self.buffers {
+            if let Some(path) = &spec.file {
+                self.check_input(&request, spec.binding.name.as_str(), path)?;
+            }
+        }
         self.checked(request).map_err(|error| locate(&self.path, error.into()))
     }
 
@@ -125,7 +133,13 @@ impl GpuRun {
             {
                 let interface = describe(&self.shader)?;
                 let name = spec.binding.name.as_str();
-                interface.at(&spec.binding)?.check_list(name, given, list, !spec.is_by_name)?;
+                let floats =
+                    interface.at(&spec.binding)?.check_list(name, given, list, !spec.is_by_name)?;
+                if let Some((member, float)) = floats.first() {
+                    note!(
+                        "evalmesh: `{member}` is {float:e}, since it takes the bits of an integer"
+                    );
+                }
             }
         }
         let has_npy = request.payloads().filter_map(Payload::bytes).any(|it| npy::is_npy(it));
@@ -236,8 +250,10 @@ fn pack_for_manifest(
             continue;
         };
         let variable = interface.at(binding)?;
-        if let value @ Value::Array(_) = value_of(variable, binding.name.as_str(), payload)? {
-            let (buffer, elements) = variable.pack(&[(&variable.name, &value)])?;
+        let value = value_of(variable, binding.name.as_str(), payload)?;
+        // This also checks the length of raw bytes.
+        let (buffer, elements) = variable.pack(&[(&variable.name, &value)])?;
+        if let Value::Array(_) = value {
             // A manifest sizes its outputs and dispatches by bytes, and would count the padding.
             if variable.elements_in(buffer.len())?.iter().product::<usize>()
                 != elements.iter().product::<usize>()

@@ -71,7 +71,16 @@ pub(super) fn parse(text: &str) -> Result<BufferSpec, Failure> {
         }
     };
     let binding = Binding { group, binding, name, kind };
-    Ok(BufferSpec { binding, bytes: bytes.map(Into::into), numbers, npy, is_by_name, size_from })
+    let file = (bytes.is_some() && numbers.is_none()).then(|| value.to_owned());
+    Ok(BufferSpec {
+        binding,
+        file,
+        bytes: bytes.map(Into::into),
+        numbers,
+        npy,
+        is_by_name,
+        size_from,
+    })
 }
 
 /// Parses `480x640` or `480,640`.

@@ -276,7 +276,15 @@ impl BindingTable {
             _ => None,
         };
         let bytes = sources.pop().map(Into::into);
-        Ok(BufferSpec { binding, bytes, numbers, npy: None, is_by_name: false, size_from })
+        Ok(BufferSpec {
+            binding,
+            bytes,
+            file: self.file.clone(),
+            numbers,
+            npy: None,
+            is_by_name: false,
+            size_from,
+        })
     }
 }
 

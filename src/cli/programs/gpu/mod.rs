@@ -77,6 +77,8 @@ struct BufferSpec {
     binding: Binding,
     /// The content of an input.
     bytes: Option<Bytes>,
+    /// The file that has the content.
+    file: Option<String>,
     /// The type of the content, if that is a list of numbers.
     numbers: Option<Scalar>,
     /// The shape of an output of the kind `npy`. Empty if `size_from` gives it.
@@ -208,7 +210,7 @@ fn from_options(path: &Path, entry: Option<String>, args: &GpuArgs) -> Result<Gp
         check_distinct(&buffers)?;
     }
     let class = ClassArg::Portable;
-    let run = GpuRun {
+    Ok(GpuRun {
         path: path.to_owned(),
         shader,
         class,
@@ -217,13 +219,7 @@ fn from_options(path: &Path, entry: Option<String>, args: &GpuArgs) -> Result<Gp
         entry,
         grid,
         files: Vec::new(),
-    };
-    for (text, spec) in args.binds.iter().zip(&run.buffers) {
-        if let (None, Some(content)) = (&run.program, &spec.bytes) {
-            GpuRun::check_file(text, content)?;
-        }
-    }
-    Ok(run)
+    })
 }
 
 /// Only the members of a structure may share a binding, and nothing a name.

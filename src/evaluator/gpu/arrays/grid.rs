@@ -102,22 +102,32 @@ fn along_strides(
     lengths: &[usize],
     bound: &[Bound<'_>],
 ) -> Option<Vec<usize>> {
-    let mut strides = Vec::new();
+    struct Step<'a> {
+        stride: usize,
+        factors: &'a [Factor],
+        direction: usize,
+    }
+
+    let mut steps = Vec::new();
     for (direction, factors) in factors.iter().enumerate() {
         let Some(factors) = factors else { continue };
         let stride = factors
             .iter()
             .try_fold(1_usize, |stride, it| stride.checked_mul(value_of(*it, bound)?))?;
-        strides.push((stride, factors.len(), direction));
+        steps.push(Step { stride, factors, direction });
     }
-    // Around an axis of length 1 the strides are equal, and the outer one has more factors.
-    strides.sort_unstable();
-    let is_ambiguous = strides.windows(2).any(|it| (it[0].0, it[0].1) == (it[1].0, it[1].1));
-    if is_ambiguous || strides.len() != lengths.len() {
+    steps.sort_by_key(|step| (step.stride, step.factors.len()));
+    // Around an axis of length 1 the strides are equal, and only their factors tell which is outer.
+    let is_ambiguous = steps.array_windows().any(|[inner, outer]| {
+        let is_multiple = inner.factors.len() < outer.factors.len()
+            && inner.factors.iter().all(|it| outer.factors.contains(it));
+        inner.stride == outer.stride && !is_multiple
+    });
+    if is_ambiguous || steps.len() != lengths.len() {
         return None;
     }
     let mut grid = vec![1; 3];
-    for (axis, (stride, _, direction)) in strides.into_iter().enumerate() {
+    for (axis, Step { stride, direction, .. }) in steps.into_iter().enumerate() {
         if stride != count(&lengths[..axis]) {
             return None;
         }

@@ -176,14 +176,16 @@ impl Variable {
     }
 
     /// Checks a buffer that was written as a list of 32-bit numbers of one type, padding included.
-    /// With `may_wrap`, a structure of several types takes the others by their bits.
+    /// With `may_wrap`, a structure of several types takes the others by their bits. Returns the
+    /// floats that are given so, with their members.
     pub(crate) fn check_list(
         &self,
         name: &str,
         given: Scalar,
         list: &[u8],
         may_wrap: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<(&str, f32)>, Refusal> {
+        let mut floats = Vec::new();
         let has_given = self.fields.iter().any(|field| field.scalar == given);
         for (index, word) in list.as_chunks().0.iter().enumerate() {
             let word = u32::from_le_bytes(*word);
@@ -202,6 +204,7 @@ impl Variable {
                 // A list has one type, so the floats of a mixed structure are given by their bits.
                 (Scalar::U32 | Scalar::I32, Scalar::F32) => {
                     let float = f32::from_bits(word);
+                    floats.push((field.path.as_str(), float));
                     let is_mixed = self.fields.iter().any(|it| it.scalar != Scalar::F32);
                     may_wrap && is_mixed && !float.is_subnormal() && !float.is_nan()
                 }
@@ -211,7 +214,7 @@ impl Variable {
                 return refuse(&format!("is {given}, but `{}` is {}", field.path, field.scalar));
             }
         }
-        Ok(())
+        Ok(floats)
     }
 
     /// Whether the element shape stands for the outermost axis of this field.

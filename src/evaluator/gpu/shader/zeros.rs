@@ -29,8 +29,16 @@ pub(super) fn spell_out(text: &str) -> Result<String, Refusal> {
     Ok(explicit + &text[copied..])
 }
 
-/// The parser says what type is meant. `None` for a built-in function, or a very large type.
+/// The parser says what type is meant. `None` for a built-in function, a very large type, or an
+/// array whose length is no plain number, since a name may be that of a local constant.
 fn arguments_for(text: &str, ty: &str) -> Option<String> {
+    if !ty
+        .split(',')
+        .skip(1)
+        .all(|len| len.chars().all(|it| it.is_ascii_digit() || " >".contains(it)))
+    {
+        return None;
+    }
     let probe = format!("{text}\nvar<private> {PROBE} = {ty}();");
     let module = naga::front::wgsl::parse_str(&probe).ok()?;
     let mut variables = module.global_variables.iter();
