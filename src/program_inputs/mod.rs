@@ -71,7 +71,7 @@ pub(crate) struct Complete {
     pub(crate) request: Request,
     /// What was left out of directories, and why.
     pub(crate) warnings: Vec<String>,
-    /// The symlinks to files that were followed, each with its target.
+    /// The symlinks that were followed, each with its target.
     pub(crate) links: Vec<(PathBuf, PathBuf)>,
 }
 
@@ -138,10 +138,10 @@ impl Inputs {
                     continue;
                 }
             };
+            if entry.file_type().is_ok_and(|it| it.is_symlink()) {
+                self.links.push((entry.path(), found.path.clone()));
+            }
             if found.metadata.is_file() {
-                if entry.file_type().is_ok_and(|it| it.is_symlink()) {
-                    self.links.push((entry.path(), found.path.clone()));
-                }
                 self.add(found)?;
                 continue;
             }

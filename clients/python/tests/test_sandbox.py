@@ -62,7 +62,8 @@ def test_calls_of_one_request_each_get_the_output_of_their_limit(node):
         assert {error.stdout for error in errors} == {BEFORE * lines}
 
 
-def test_a_limit_holds_once_the_caller_without_one_has_left(node):
+@pytest.mark.parametrize("on", [None, "here"])
+def test_a_limit_holds_once_the_caller_without_one_has_left(node, on):
     async def watched(**limits):
         printed = asyncio.Event()
         run = evalmesh.arun(ENDINGS, entry="spin", on_output=lambda *_: printed.set(), **limits)
@@ -71,7 +72,7 @@ def test_a_limit_holds_once_the_caller_without_one_has_left(node):
         return task
 
     async def both():
-        first, second = await watched(), await watched(cpu=0.1, timeout=60)
+        first, second = await watched(), await watched(cpu=0.1, timeout=60, on=on)
         first.cancel()
         await second
 

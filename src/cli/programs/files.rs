@@ -17,7 +17,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use walkdir::{DirEntry, WalkDir};
 
-use super::write_back::{self, Replaces, Target, WriteError};
+use super::write_back::{self, NewDirectory, Replaces, Target, WriteError};
 use crate::cli::{Failure, exit, note, printable};
 use crate::eval::Answer;
 use crate::program_inputs::{GIT, InputError, Inputs, inner_name, read_bounded, read_found};
@@ -34,7 +34,7 @@ pub(crate) struct Mounts {
     given: BTreeMap<PathBuf, Bytes>,
     /// The same by their names in the program.
     seen: BTreeMap<Slot, Source>,
-    /// The real paths of the inputs that have several names, here or in the program.
+    /// The real paths of files and directories with several names, here or in the program.
     aliased: BTreeSet<PathBuf>,
     files: Vec<NamedFile>,
     /// When the program's inputs were read. `None` if it has not run now.
@@ -168,6 +168,7 @@ impl Mounts {
             Ok(bytes)
         })?;
         for (link, target) in complete.links {
+            self.aliased.insert(target.clone());
             if let Some(bytes) = self.given.get(&target).cloned() {
                 self.given.insert(link, bytes);
             }
@@ -221,10 +222,10 @@ impl Mounts {
         output_dir: Option<&Path>,
         own_files: &[NamedFile],
     ) -> Result<usize, Failure> {
-        let names = answer.reply.name_changes();
         let (mut targets, mut unwritten, mut withheld) = (Vec::new(), 0, 0);
         // Such a program has left its files half written.
         let has_trapped = matches!(answer.reply.status, Status::Trap(_));
+        let names = if has_trapped { NameChanges::default() } else { answer.reply.name_changes() };
         for file in answer.reply.written_files() {
             let name = file.path.as_str();
             let (dir, name, replaces) = match (self.find_writable(name), output_dir) {
@@ -251,27 +252,36 @@ impl Mounts {
                 }
             };
             self.check_not_read_only(dir, name)?;
-            let moved_from =
-                names.moved_from.get(&file.path).and_then(|it| self.path_of(it.as_str()));
-            targets.push(Target { dir, name, file, replaces, moved_from });
+            let target = Target { dir, name, file, replaces, moved_from: None };
+            targets.push(Target { moved_from: self.origin(&target, &names, own_files), ..target });
         }
-        self.write_targets(&targets).map_err(|error| error.into_failure(answer.id))?;
+        let directories = self.new_directories(&names)?;
+        self.write_targets(&directories, &targets)
+            .map_err(|error| error.into_failure(answer.id))?;
         if withheld > 0 {
             note!("evalmesh: the program has trapped, so {withheld} files are not written back");
         }
-        if !has_trapped {
-            self.apply_names(&names).map_err(|error| error.into_failure(answer.id))?;
+        for path in names.removed.iter().filter_map(|name| self.path_of(name)) {
+            note!("evalmesh: kept {}, which the program has removed or renamed", shown(&path));
         }
         Ok(unwritten)
     }
 
     /// Also says where working on copies may have made a difference.
-    fn write_targets(&self, targets: &[Target<'_>]) -> Result<(), WriteError> {
+    fn write_targets(
+        &self,
+        directories: &[NewDirectory<'_>],
+        targets: &[Target<'_>],
+    ) -> Result<(), WriteError> {
         let real = |target: &Target<'_>| target.path().canonicalize().ok();
-        let aliased =
-            targets.iter().filter(|it| real(it).is_some_and(|it| self.aliased.contains(&it)));
-        let aliased: Vec<_> = aliased.map(Target::path).collect();
-        for path in write_back::write_all(targets)? {
+        let is_aliased = |path: &PathBuf| {
+            // A new file has no real path yet.
+            let mut real = path.ancestors().flat_map(Path::canonicalize);
+            path.is_symlink()
+                || (!self.aliased.is_empty() && real.any(|it| self.aliased.contains(&it)))
+        };
+        let aliased: Vec<_> = targets.iter().map(Target::path).filter(is_aliased).collect();
+        for path in write_back::write_all(directories, targets)? {
             if self.written_twice.borrow_mut().insert(path.clone()) {
                 let path = shown(&path);
                 note!("evalmesh: several runs have made the same change to {path}; it counts once");
@@ -289,16 +299,45 @@ impl Mounts {
         Ok(())
     }
 
-    fn apply_names(&self, names: &NameChanges) -> Result<(), WriteError> {
-        for path in names.removed.iter().filter_map(|name| self.path_of(name)) {
-            note!("evalmesh: kept {}, which the program has removed or renamed", shown(&path));
+    fn new_directories<'a>(
+        &'a self,
+        names: &'a NameChanges,
+    ) -> Result<Vec<NewDirectory<'a>>, Failure> {
+        let mut directories = Vec::new();
+        for path in &names.new_directories {
+            let Some((mount, name)) = self.find_writable(path.as_str()) else { continue };
+            self.check_not_read_only(&mount.path, name)?;
+            let moved_from = names.moved_from.get(path).and_then(|it| self.path_of(it.as_str()));
+            directories.push(NewDirectory { dir: &mount.path, name, moved_from });
         }
-        for name in &names.new_directories {
-            if let Some((mount, name)) = self.find_writable(name.as_str()) {
-                write_back::make_directory(&mount.path, name)?;
-            }
+        Ok(directories)
+    }
+
+    /// The file on this machine that an output is made from, if it is written elsewhere.
+    fn origin(
+        &self,
+        target: &Target<'_>,
+        names: &NameChanges,
+        own_files: &[NamedFile],
+    ) -> Option<PathBuf> {
+        let moved = names.moved_from.get(&target.file.path);
+        let name = moved.unwrap_or(&target.file.path).as_str();
+        let Some(named) = self.files.iter().chain(own_files).rfind(|it| it.name == name) else {
+            return self.path_of(moved?.as_str());
+        };
+        let is_in_mount = self.find_writable(target.file.path.as_str()).is_some();
+        if !is_in_mount
+            || !named.path.is_file()
+            || target.path().canonicalize().is_ok_and(|it| it == named.path)
+        {
+            return None;
         }
-        Ok(())
+        note!(
+            "evalmesh: --file is not written back, so the program's version of {} goes to {}",
+            shown(&named.path),
+            shown(&target.path())
+        );
+        Some(named.path.clone())
     }
 
     /// A file that somebody else has added to a mount, changed or removed since that was read.

@@ -26,6 +26,13 @@ pub(super) struct Target<'a> {
     pub(super) moved_from: Option<PathBuf>,
 }
 
+/// A directory that is to be made at `dir/name`, even if it gets no files.
+pub(super) struct NewDirectory<'a> {
+    pub(super) dir: &'a Path,
+    pub(super) name: &'a str,
+    pub(super) moved_from: Option<PathBuf>,
+}
+
 /// What may be lost when a file is written.
 #[derive(Clone, Copy)]
 pub(super) enum Replaces<'a> {
@@ -62,14 +69,22 @@ impl WriteError {
 }
 
 /// Returns the files that somebody else had changed in the same way.
-pub(super) fn write_all(targets: &[Target<'_>]) -> Result<Vec<PathBuf>, WriteError> {
+pub(super) fn write_all(
+    directories: &[NewDirectory<'_>],
+    targets: &[Target<'_>],
+) -> Result<Vec<PathBuf>, WriteError> {
     let mut result = Ok(Vec::new());
-    if targets.is_empty() {
+    if targets.is_empty() && directories.is_empty() {
         return result;
     }
     let write = &mut || {
         let mut made = Vec::new();
-        result = stage_and_rename(targets, &mut made);
+        result = directories
+            .iter()
+            .try_for_each(|it| {
+                it.make(&mut made).map_err(|error| WriteError::Failed(it.dir.join(it.name), error))
+            })
+            .and_then(|()| stage_and_rename(targets, &mut made));
         if result.is_err() {
             for directory in made.iter().rev() {
                 // One that has a file by now stays.
@@ -161,16 +176,14 @@ impl Target<'_> {
 
     /// Writes the content beside `path`. `None` if the file has it already, and so keeps its time.
     fn stage(&self, path: &Path) -> io::Result<Option<TempPath>> {
-        let old = path.symlink_metadata().ok();
-        if old.as_ref().is_some_and(fs::Metadata::is_dir) {
+        if path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
-        // A symlink that the program has read stands for its target.
-        let old =
-            if matches!(self.replaces, Replaces::Only(_)) { path.metadata().ok() } else { old };
+        // A symlink stands for its target.
+        let old = path.metadata().ok();
         let old = old.filter(fs::Metadata::is_file).map(|old| old.permissions());
         // A symlink would lose this content when its target is written.
-        if !path.is_symlink()
+        if !(path.is_symlink() && self.moved_from.is_some())
             && old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
             && has_content(path, self.bytes())
         {
@@ -203,18 +216,18 @@ impl Target<'_> {
         Ok(Some(temporary.into_temp_path()))
     }
 
-    /// A new file has the mode of the one that was renamed. Others gain no access to its content.
+    /// The mode of the file that was renamed, else of the replaced one. Others gain access to neither.
     fn inherited(&self, old: Option<fs::Permissions>) -> Option<fs::Permissions> {
         let moved = self.moved_from.iter().flat_map(|path| self.effective_permissions(path));
         #[cfg(unix)]
-        let narrow = |own: fs::Permissions, moved: fs::Permissions| {
+        let narrow = |own: fs::Permissions, replaced: fs::Permissions| {
             use std::os::unix::fs::PermissionsExt;
 
-            fs::Permissions::from_mode(own.mode() & (moved.mode() | !0o066))
+            fs::Permissions::from_mode(own.mode() & (replaced.mode() | !0o066))
         };
         #[cfg(not(unix))]
         let narrow = |own, _| own;
-        old.into_iter().chain(moved).reduce(narrow)
+        moved.chain(old).reduce(narrow)
     }
 
     /// Those of a file that is moved here, less what the directories that it leaves have denied.
@@ -286,10 +299,18 @@ fn copy_owner_and_attributes(original: &Path, file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a directory that may have no files.
-pub(super) fn make_directory(dir: &Path, name: &str) -> Result<(), WriteError> {
-    let made = make_parents(dir, &Path::new(name).join("any file"), &mut Vec::new());
-    made.map(drop).map_err(|error| WriteError::Failed(dir.join(name), error))
+impl NewDirectory<'_> {
+    fn make(&self, made: &mut Vec<PathBuf>) -> io::Result<()> {
+        let path = self.dir.join(self.name);
+        let is_new = path.symlink_metadata().is_err();
+        make_parents(self.dir, &Path::new(self.name).join("any file"), made)?;
+        if let Some(original) = self.moved_from.as_ref().filter(|_| is_new) {
+            #[cfg(unix)]
+            copy_owner_and_attributes(original, &File::open(&path)?)?;
+            fs::set_permissions(path, original.metadata()?.permissions())?;
+        }
+        Ok(())
+    }
 }
 
 fn has_content(path: &Path, bytes: &[u8]) -> bool {
@@ -347,7 +368,7 @@ mod tests {
             replaces,
             moved_from: None,
         });
-        write_all(&targets.collect::<Vec<_>>()).map(drop)
+        write_all(&[], &targets.collect::<Vec<_>>()).map(drop)
     }
 
     #[test]

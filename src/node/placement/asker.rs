@@ -143,7 +143,12 @@ impl Node {
         }
         opened.move_to(Location::Here(id, None));
         let getting = self.get_accepted(id, options.accept.clone().unwrap_or_default());
-        match within(options.timeout, getting).await? {
+        // This may join a run with a higher limit. The attempt that follows brings its own.
+        let patience = options.cpu.map(|cpu| cpu.max(MIN_LOOKUP_TIME));
+        let Ok(found) = within(options.timeout, within(patience, getting)).await? else {
+            return Ok(None);
+        };
+        match found {
             Err(EvalError::NotHeld { .. }) if options.answer_from != AnswerFrom::HeldOnly => {
                 Ok(None)
             }
@@ -368,6 +373,7 @@ async fn within<T>(limit: Option<Duration>, work: impl Future<Output = T>) -> Re
 
 /// While tasks wait, offers are renewed this often. An idle fleet exchanges none.
 pub(super) const OFFER_LIFETIME: Duration = Duration::from_secs(2);
+const MIN_LOOKUP_TIME: Duration = Duration::from_secs(2);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// In one report.
 const MAX_REFUSALS: usize = 16;

@@ -58,7 +58,7 @@ pub(crate) fn reserved_file() -> RelPath {
 pub(crate) struct NameChanges {
     /// The input files and directories that are no longer at their paths.
     pub(crate) removed: Vec<String>,
-    /// The old paths of input files, by their new ones.
+    /// The old paths of input files and directories, by their new ones.
     pub(crate) moved_from: BTreeMap<RelPath, RelPath>,
     pub(crate) new_directories: Vec<RelPath>,
 }

@@ -96,8 +96,14 @@ impl Fabric {
         let is_safe = leaseholder < self.config.me
             || !flight.waiters.values().any(is_program_or_peer)
             || self.detects_circles(flight_id, leaseholder);
+        // The other node knows nothing of this limit, and would keep an endless loop going.
+        let limits_cpu = |waiter: &Waiter| {
+            let request = waiter.request.as_ref().map(|it| &it.request);
+            request.is_some_and(|it| it.program.engine == Engine::Wasm && it.options.cpu.is_some())
+        };
         leaseholder != self.config.me
             && is_safe
+            && !flight.waiters.values().any(limits_cpu)
             && !flight.must_compute_here()
             && self.is_source(&flight.accept, leaseholder)
     }

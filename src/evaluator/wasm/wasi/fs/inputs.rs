@@ -1,6 +1,6 @@
 //! Fills the file system with the inputs of a request, and compares it with them at the end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,8 +25,10 @@ pub(super) struct Inputs {
     request: Arc<Request>,
     /// By the [`FileId`] that each had at the start.
     pub(super) files: Vec<(RelPath, Bytes)>,
-    /// Also those that paths imply. Only filled if the request has a mount table.
-    directories: BTreeSet<String>,
+    /// By inode, also those that paths imply. Only filled if the request has a mount table.
+    directories: BTreeMap<u64, String>,
+    /// Whether the request has a writable mount.
+    is_written_back: bool,
 }
 
 impl Inputs {
@@ -62,7 +64,12 @@ impl FileSystem {
             directory_paths: BTreeMap::from([(1, String::new())]),
             files: Vec::new(),
             free_ids: Vec::new(),
-            inputs: Inputs { request, files: Vec::new(), directories: BTreeSet::new() },
+            inputs: Inputs {
+                request,
+                files: Vec::new(),
+                directories: BTreeMap::new(),
+                is_written_back: false,
+            },
             mounts: None,
             timeline: Timeline::default(),
             last_directory_inode: 1,
@@ -80,7 +87,7 @@ impl FileSystem {
             }
         }
         if fs.mounts.is_some() {
-            fs.inputs.directories = fs.directory_paths.values().cloned().collect();
+            fs.inputs.directories = fs.directory_paths.clone();
         }
         if !matches!(fs.get(TEMP_DIRECTORY), Some(Entry::File(_))) {
             fs.add_directories(TEMP_DIRECTORY)?;
@@ -96,6 +103,7 @@ impl FileSystem {
         for path in table.0.keys().filter(|path| !path.is_empty()) {
             self.add_directories(path.parse::<RelPath>()?.as_str())?;
         }
+        self.inputs.is_written_back = table.0.values().any(|it| *it == Access::Writable);
         self.mounts = Some(table);
         Ok(())
     }
@@ -145,7 +153,8 @@ impl FileSystem {
     }
 
     /// The files that are new or differ from the input at their path, sorted by path. If the
-    /// request has a mount table, also all that were moved, and the reserved file.
+    /// request has a mount table, also the reserved file, and with a writable mount all files that
+    /// were written or moved.
     pub(in super::super) fn into_changed(mut self) -> Vec<(RelPath, Bytes)> {
         let mut changed = Vec::new();
         if !self.timeline.has_changes() {
@@ -162,13 +171,15 @@ impl FileSystem {
                 Entry::File(id) if self.files[*id].is_output => &mut self.files[*id],
                 _ => continue,
             };
+            let is_written = matches!(file.data, Data::Written(_));
             let bytes = match &mut file.data {
                 Data::Input(bytes) => std::mem::take(bytes),
                 Data::Written(bytes) => std::mem::take(bytes).into(),
             };
             let path: RelPath = path.parse().expect("every path in the map is normalised");
-            // On the host, what a moved file replaces may be a symlink to its old place.
-            if inputs.get(&path) != Some(&bytes) || names.moved_from.contains_key(&path) {
+            // On the host, this name may have another content by now, or be a symlink.
+            let is_touched = is_written || names.moved_from.contains_key(&path);
+            if inputs.get(&path) != Some(&bytes) || (is_touched && self.inputs.is_written_back) {
                 changed.push((path, bytes));
             }
         }
@@ -180,20 +191,24 @@ impl FileSystem {
         let removed = self.removed_inputs().into_iter().map(str::to_owned).collect();
         let mut changes = NameChanges { removed, ..NameChanges::default() };
         for (path, entry) in &self.entries {
-            let parsed = || path.parse().expect("every path in the map is normalised");
+            let parsed = |path: &str| path.parse().expect("every path in the map is normalised");
             match *entry {
                 Entry::File(id) if !self.files[id].is_new => {
                     let (old, _) = &self.inputs.files[id];
                     if old.as_str() != path {
-                        changes.moved_from.insert(parsed(), old.clone());
+                        changes.moved_from.insert(parsed(path), old.clone());
                     }
                 }
-                Entry::Directory(_)
-                    if path != TEMP_DIRECTORY && !self.inputs.directories.contains(path) =>
-                {
-                    changes.new_directories.push(parsed());
-                }
-                Entry::File(_) | Entry::Directory(_) => {}
+                Entry::Directory(inode) => match self.inputs.directories.get(&inode) {
+                    Some(old) if old == path => {}
+                    Some(old) => {
+                        changes.moved_from.insert(parsed(path), parsed(old));
+                        changes.new_directories.push(parsed(path));
+                    }
+                    None if path == TEMP_DIRECTORY => {}
+                    None => changes.new_directories.push(parsed(path)),
+                },
+                Entry::File(_) => {}
             }
         }
         changes
@@ -202,7 +217,7 @@ impl FileSystem {
     /// The sorted paths of inputs at which there is no longer an entry of the same kind.
     fn removed_inputs(&self) -> Vec<&str> {
         let files = self.inputs.files.iter().map(|(path, _)| path.as_str());
-        let directories = self.inputs.directories.iter().map(String::as_str);
+        let directories = self.inputs.directories.values().map(String::as_str);
         let mut removed: Vec<_> = files
             .filter(|path| !matches!(self.get(path), Some(Entry::File(_))))
             .chain(directories.filter(|path| !matches!(self.get(path), Some(Entry::Directory(_)))))

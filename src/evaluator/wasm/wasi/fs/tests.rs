@@ -67,7 +67,7 @@ fn the_time_of_an_input_follows_from_its_content_alone() {
 #[test]
 fn each_change_is_in_a_later_second() {
     let fs = &mut new(&[("d/a", "1")], &[]);
-    let mut latest = modified(fs, "d/a").max(modified(fs, "d"));
+    let mut latest = modified(fs, "d/a").max(modified(fs, "d")).max(FileTimes::FIXED.modified);
     let mut changes = |path: &str, change: fn(&mut FileSystem)| {
         change(fs);
         assert!(modified(fs, path) >= latest + SECOND, "{path}");
@@ -83,7 +83,6 @@ fn each_change_is_in_a_later_second() {
     changes("d", |fs| assert_eq!(fs.create("d/a"), Ok(0)));
     changes("d", |fs| fs.create_directory("d/e").unwrap());
     changes("d", |fs| fs.remove_directory("d/e").unwrap());
-    assert!(latest < FileTimes::FIXED.modified);
 }
 
 #[test]
@@ -173,7 +172,7 @@ fn moved_inputs_are_outputs_and_with_mounts_their_old_names_are_listed() {
     assert_eq!(names.new_directories, ["kind", "z", "z/e"].map(|it| it.parse().unwrap()));
     let moves: Vec<_> =
         names.moved_from.iter().map(|(to, from)| [to.as_str(), from.as_str()]).collect();
-    assert_eq!(moves, [["+", "a"], ["z/e/f", "d/e/f"]]);
+    assert_eq!(moves, [["+", "a"], ["z", "d"], ["z/e", "d/e"], ["z/e/f", "d/e/f"]]);
     assert_eq!(mounted, moved);
 }
 
@@ -199,8 +198,11 @@ fn a_failed_rename_uses_up_no_outputs() {
 }
 
 #[test]
-fn a_file_that_is_moved_over_its_equal_is_an_output() {
+fn a_file_that_is_moved_or_written_over_its_equal_is_an_output() {
     let mut fs = new(&[("d/a", "same"), ("d/b", "same")], &[("d", Writable)]);
     fs.rename("d/a", "d/b").unwrap();
     assert!(fs.into_changed().iter().any(|(path, _)| path.as_str() == "d/b"));
+    let mut fs = new(&[("d/a", "same")], &[("d", Writable)]);
+    fs.write(0, 0, b"same").unwrap();
+    assert_eq!(fs.into_changed().len(), 1);
 }

@@ -21,8 +21,9 @@ use crate::request::WasmAbi;
 
 /// The years 1981 to 2014, in seconds. Zip files cannot store times before 1980 in local time.
 const INPUT_SECONDS: Range<u64> = 347_155_200..1_420_070_400;
-/// The years 2015 to 2022. That leaves room for 94 million changes before the program's clock.
-const FIRST_CHANGE_SECONDS: Range<u64> = INPUT_SECONDS.end..1_672_531_200;
+/// The years 2026 to 2033. By the program's clock, a file that it has just written must not be old.
+/// That leaves room for 127 million changes before times need more than 31 bits.
+const FIRST_CHANGE_SECONDS: Range<u64> = START_TIME / SECOND..2_019_686_400;
 const SECOND: u64 = 1_000_000_000;
 
 /// The times of an entry, in nanoseconds since 1970.
