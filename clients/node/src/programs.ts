@@ -216,6 +216,7 @@ export function listOf(inputs: Iterable<Input>): Input[] {
 function snapshot(input: Input): Input {
   if (typeof input !== "object") throw new TypeError("an input must be an object");
   if (input instanceof Promise) throw new TypeError("an input is a promise; await it first");
+  if (Symbol.toStringTag in input) throw new TypeError("an input must be a plain object");
   const copy = <T>(it: T) =>
     it instanceof Uint8Array || typeof it === "string" ? Buffer.from(it) : it;
   const files = byName("files", input.files, (file) => {

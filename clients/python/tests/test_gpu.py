@@ -126,7 +126,7 @@ def test_a_dispatch_beyond_65535_workgroups_has_the_builtins_of_a_whole_one(shap
             let at = (it.id.z * n.y + it.id.y) * n.x * 2 + it.id.x;
             y[at] = array(vec4(group, it.local), vec4(n, 0));
         }}"""
-    found = evalmesh.gpu(text, outputs={"y": (*shape, 2, 4)}, grid="y")["y"]
+    found = evalmesh.gpu(text, outputs={"y": (*shape, 2, 4)}, grid=shape[::-1])["y"]
     z, y, x = np.indices(shape, np.uint32)
     same(found[..., 0, :], np.stack([x // 2, y, z, x % 2], -1))
     assert (found[..., 1, :] == [shape[2] // 2, shape[1], shape[0], 0]).all()
@@ -367,8 +367,9 @@ def test_a_pointer_to_an_element_is_refused_with_its_line():
 
 def test_equal_strides_of_unrelated_factors_need_a_grid():
     text = shader(body="y[id.z * 6 + id.y * u32(x[0]) * 3 + id.x] = 1;")
-    with pytest.raises(evalmesh.Error, match="give a `grid`"):
-        evalmesh.gpu(text, {"x": [2]}, {"y": (3, 1, 6)})
+    for grid in (None, "y"):
+        with pytest.raises(evalmesh.Error, match="give a `grid`"):
+            evalmesh.gpu(text, {"x": [2]}, {"y": (3, 1, 6)}, grid=grid)
 
 
 @pytest.mark.parametrize(("name", "why"), [("x.csv", "is no array"), ("x.bin", "it has 8 bytes")])

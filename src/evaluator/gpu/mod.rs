@@ -16,6 +16,7 @@
 
 #[cfg(all(feature = "cli", feature = "gpu"))]
 pub(crate) mod arrays;
+mod comments;
 #[cfg(feature = "gpu")]
 mod device;
 #[cfg(feature = "gpu")]

@@ -5,21 +5,13 @@
 use std::collections::BTreeSet;
 
 pub(super) fn may_be_miscompiled(text: &str) -> bool {
+    // What cannot be searched is refused by all versions.
+    let text = &super::comments::without_comments(text).unwrap_or_default();
     let may_nest_structures = text.matches("struct").count() > 1;
-    let has_odd_member =
-        ["@align", "mat2x2", "mat3x2", "mat4x2"].iter().any(|it| text.contains(it));
+    let has_odd_member = ["align", "mat2x2", "mat3x2", "mat4x2"].iter().any(|it| text.contains(it));
     (may_nest_structures && has_odd_member)
         || text.contains("pack4xI8Clamp")
-        // A comment may hide that there is no argument.
-        || text.split('(').skip(1).any(begins_with_lone_comment)
         || zero_values(text).next().is_some()
-}
-
-fn begins_with_lone_comment(arguments: &str) -> bool {
-    let arguments = arguments.trim_start();
-    let end = if arguments.starts_with("//") { "\n" } else { "*/" };
-    let is_last = |(_, rest): (&str, &str)| rest.trim_start().starts_with([')', '/']);
-    arguments.starts_with('/') && arguments.split_once(end).is_none_or(is_last)
 }
 
 /// The type of each constructor without arguments, and the position of its closing parenthesis.

@@ -98,7 +98,18 @@ impl GpuRun {
     }
 
     /// The request for the node. There are no files if its answer is shown as it is.
-    pub(crate) fn bind(&self, request: Request) -> Result<(Request, Option<OutputFiles>), Failure> {
+    pub(crate) fn bind(
+        &self,
+        mut request: Request,
+    ) -> Result<(Request, Option<OutputFiles>), Failure> {
+        // As for any other name, a file takes the place of a manifest's own content.
+        if request
+            .inputs
+            .keys()
+            .any(|it| matches!(it, Slot::File(name) if name.as_str() == "stdin"))
+        {
+            request.inputs.remove(&Slot::Stdin);
+        }
         for (index, text) in self.files.iter().enumerate() {
             let (name, path) = text.split_once('=').unwrap_or((text, text));
             let name = &*inner_name(name)?;

@@ -21,8 +21,7 @@ pub(crate) enum Grid {
 
 const NOT_OWN: &str =
     "the shader is not seen to write just one element of this shape in each invocation";
-const ADVICE: &str =
-    "give a `grid`: the invocations in x, y and z, or an array to cover with x along its last axis";
+const ADVICE: &str = "give a `grid`: the invocations in x, y and z, or the array to cover";
 
 impl Grid {
     pub(super) fn workgroups(
@@ -35,7 +34,7 @@ impl Grid {
         let counts = match self {
             Self::OfOutputs => of_outputs(entry, bound)?,
             Self::Like(name) => match bound.iter().find(|it| it.variable.name == *name) {
-                Some(array) => in_order_of_index(entry, &covering(entry, array)?, bound),
+                Some(array) => of_named(entry, array, bound)?,
                 None => return Err(refuse(format!("the grid is `{name}`, which is no variable"))),
             },
             Self::Invocations(counts) | Self::Workgroups(counts) => counts.clone(),
@@ -69,13 +68,8 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
         }
         return refuse(NOT_OWN);
     };
-    // Invocations along a direction that is read elsewhere may add to one element, or each write a
-    // part of it.
-    let has_parts = |it: &Bound<'_>| {
-        let fields = &it.variable.fields;
-        it.variable.is_writable && (fields.len() > 1 || fields.iter().any(|it| it.axes.len() > 1))
-    };
-    if entry.uses_whole_id && bound.iter().any(|it| is_atomic(it) || has_parts(it)) {
+    // A function that gets the whole id may read a direction that has no invocations.
+    if entry.uses_whole_id && entry.dimensions < 3 {
         return refuse(NOT_OWN);
     }
     let grid = covering(entry, first)?;
@@ -87,12 +81,33 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
     along_strides(factors, &grid, bound).map_or_else(|| refuse(NOT_OWN), Ok)
 }
 
-/// Reorders a grid if the shader is seen to step through an output in another order than x, y, z.
-fn in_order_of_index(entry: &EntryPoint, grid: &[usize], bound: &[Bound<'_>]) -> Vec<usize> {
-    let mut outputs = bound.iter().filter(|it| it.variable.is_writable);
-    let is_of_output = outputs.any(|it| covering(entry, it).is_ok_and(|it| it == grid));
-    let index = entry.own_index.as_ref().filter(|_| is_of_output);
-    index.and_then(|it| along_strides(&it.0, grid, bound)).unwrap_or_else(|| grid.to_vec())
+/// Covers an array. Some shaders take x for the row and some for the column, so where that matters
+/// the shader's index must show it.
+fn of_named(
+    entry: &EntryPoint,
+    array: &Bound<'_>,
+    bound: &[Bound<'_>],
+) -> Result<Vec<usize>, Refusal> {
+    let grid = covering(entry, array)?;
+    if grid.iter().all(|len| *len == grid[0]) {
+        return Ok(grid);
+    }
+    let sorted = |lengths: &[usize]| {
+        let mut lengths: Vec<_> = lengths.iter().copied().filter(|len| *len > 1).collect();
+        lengths.sort_unstable();
+        lengths
+    };
+    let ordered =
+        |output| along_strides(&entry.own_index.as_ref()?.0, &covering(entry, output).ok()?, bound);
+    let mut grids = bound.iter().filter(|it| it.variable.is_writable).filter_map(ordered);
+    grids.find(|it| sorted(it) == sorted(&grid)).ok_or_else(|| {
+        let why = format!(
+            "the shader does not show which of its axes is x; give a `grid` of numbers, which is \
+             {} if x is the last axis",
+            show(&grid)
+        );
+        array.variable.refuse(&array.variable.name, &why)
+    })
 }
 
 /// Gives each of x, y and z the length of the axis along which it steps. `lengths` begins with the

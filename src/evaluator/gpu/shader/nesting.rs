@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::error::Refusal;
+use crate::evaluator::gpu::comments::{check_limit, comment_end};
 use crate::evaluator::gpu::limits;
 
 /// Refuses a text with too many nested brackets or operators, or chained `else if`.
@@ -103,54 +104,10 @@ impl Counts {
     }
 }
 
-/// The offset after the comment that begins at `start`. `None` if no comment begins there.
-///
-/// This must agree exactly with the WGSL parser, or a comment could hide code from a check.
-pub(super) fn comment_end(text: &str, start: usize) -> Result<Option<usize>, Refusal> {
-    let is_line_break = |c| matches!(c, '\n'..='\r' | '\u{85}' | '\u{2028}' | '\u{2029}');
-    Ok(match text.get(start..start + 2) {
-        Some("//") => Some(text[start..].find(is_line_break).map_or(text.len(), |len| start + len)),
-        Some("/*") => Some(block_comment_end(text.as_bytes(), start)?),
-        _ => None,
-    })
-}
-
-/// The offset after the block comment at `start`, or the end of the text if it is never closed.
-/// Block comments nest.
-fn block_comment_end(bytes: &[u8], start: usize) -> Result<usize, Refusal> {
-    let (mut offset, mut depth) = (start, 0_usize);
-    while offset < bytes.len() {
-        match bytes.get(offset..offset + 2) {
-            Some(b"/*") => {
-                depth += 1;
-                offset += 2;
-            }
-            Some(b"*/") => {
-                depth -= 1;
-                offset += 2;
-                if depth == 0 {
-                    return Ok(offset);
-                }
-            }
-            _ => offset += 1,
-        }
-        check_limit("comments within comments", depth, limits::MAX_NESTING)?;
-    }
-    Ok(offset)
-}
-
 /// Whether this byte can be part of a name, a number or a keyword. All non-ASCII bytes count,
 /// because names may contain Unicode letters.
 fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80
-}
-
-/// Fails if `found` exceeds `bound`. `rule` names the quantity in the error message.
-fn check_limit(rule: &str, found: usize, bound: usize) -> Result<(), Refusal> {
-    if found <= bound {
-        return Ok(());
-    }
-    Err(Refusal::TooLarge { rule: rule.to_owned(), found: found as u64, bound: bound as u64 })
 }
 
 #[cfg(test)]

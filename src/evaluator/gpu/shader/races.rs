@@ -22,8 +22,8 @@ use naga::{
 };
 
 pub(super) use self::instrument::instrument_module;
-use super::nesting::comment_end;
 use crate::error::Refusal;
+use crate::evaluator::gpu::comments::comment_end;
 
 /// The WGSL source of the runtime.
 const RUNTIME_WGSL: &str = include_str!("races.wgsl");

@@ -7,9 +7,9 @@ use naga::valid::{Capabilities, ModuleInfo, ValidationFlags, Validator};
 use naga::{Module, ScalarKind, ShaderStage, Span};
 
 use super::miscompiled::{self, Fault};
-use super::nesting::comment_end;
 use super::{check_nesting, internal_error, truncate_for_error, zeros};
 use crate::error::Refusal;
+use crate::evaluator::gpu::comments::without_comments;
 
 /// The optional parts of WGSL that a device has.
 #[derive(Debug, Clone, Copy)]
@@ -149,23 +149,6 @@ fn overrides_as_constants(text: &str, module: &Module) -> Result<String, Refusal
 fn before_equals(text: &str) -> Option<&str> {
     let mut heads = text.match_indices('=').map(|(at, _)| &text[..at]);
     heads.find(|head| head.matches('(').count() == head.matches(')').count())
-}
-
-/// Leaves only the line breaks of comments, so that the text can be searched for code.
-fn without_comments(text: &str) -> Result<String, Refusal> {
-    let mut code = String::new();
-    let mut at = 0;
-    while let Some(letter) = text[at..].chars().next() {
-        if let Some(end) = comment_end(text, at)? {
-            code.push(' ');
-            code.extend(text[at..end].matches('\n'));
-            at = end;
-        } else {
-            code.push(letter);
-            at += letter.len_utf8();
-        }
-    }
-    Ok(code)
 }
 
 fn refusal(why: &str, location: Option<naga::SourceLocation>) -> Refusal {
