@@ -330,7 +330,8 @@ def test_the_dispatch_follows_an_index_with_x_as_the_row(size):
     "zeros", ["vec2i()", "vec2<i32>( /* none */ )", "vec2()", "V()", "vec4i().xy", "S().v[1]"]
 )
 def test_a_vector_of_zeros_fills_its_part_of_a_constant(zeros):
-    text = shader("array<i32>", "array<i32>", f"const v = vec4({zeros}, 3, 4); y[id.x] = v.z;")
+    body = f"let T = 1; const v = vec4({zeros}, 3, 4); y[id.x] = v.z;"
+    text = shader("array<i32>", "array<i32>", body)
     text += "alias V = vec2i; struct T { b: bool, u: u32, h: f16, m: array<mat2x3f, 2> }"
     text += "struct S { t: array<T, 2>, v: array<V, 2> }"
     assert evalmesh.gpu(text, {"x": [0]}, {"y": 1})["y"].tolist() == [3]
@@ -382,3 +383,13 @@ def test_a_manifest_checks_raw_files_beside_arrays(name, why):
             {{ binding = 1, name = "y", kind = "inout", file = "y.npy" }}]
         stage = [{{ dispatch = [{{ entry = "main", cover = "y" }}] }}]""")
     assert why in command("run --class device m.toml", status=125)
+
+
+@pytest.mark.parametrize(
+    ("body", "why"), [("y[0] = x[id.x];", "only the first output"), ("y[id.y] = x[0];", "along x")]
+)
+def test_a_doubtful_default_for_numbered_buffers_gets_a_warning(body, why):
+    Path("s.wgsl").write_text(shader(body=body))
+    line = "run --class device --bind 0=f32:1,2 --bind 1=out:4 s.wgsl"
+    done = subprocess.run([PROGRAM, *line.split()], capture_output=True, check=True)
+    assert why in done.stderr.decode()

@@ -322,22 +322,22 @@ impl Mounts {
     ) -> Option<PathBuf> {
         let moved = names.moved_from.get(&target.file.path);
         let name = moved.unwrap_or(&target.file.path).as_str();
-        let Some(named) = self.files.iter().chain(own_files).rfind(|it| it.name == name) else {
+        let Some(given) = self.files.iter().chain(own_files).rfind(|it| it.name == name) else {
             return self.path_of(moved?.as_str());
         };
         let is_in_mount = self.find_writable(target.file.path.as_str()).is_some();
         if !is_in_mount
-            || !named.path.is_file()
-            || target.path().canonicalize().is_ok_and(|it| it == named.path)
+            || !given.path.is_file()
+            || target.path().canonicalize().is_ok_and(|it| it == given.path)
         {
             return None;
         }
         note!(
             "evalmesh: --file is not written back, so the program's version of {} goes to {}",
-            shown(&named.path),
+            shown(&given.path),
             shown(&target.path())
         );
-        Some(named.path.clone())
+        Some(given.path.clone())
     }
 
     /// A file that somebody else has added to a mount, changed or removed since that was read.

@@ -17,8 +17,14 @@ pub(crate) struct Interface {
 
 impl Interface {
     #[cfg(feature = "cli")]
-    pub(crate) fn has_several_dimensions(&self, entry: &str) -> bool {
-        self.entries.iter().any(|it| it.name == entry && it.dimensions > 1)
+    pub(crate) fn may_read_y(&self, entry: &str) -> bool {
+        self.entries.iter().any(|it| it.name == entry && (it.dimensions > 1 || it.uses_whole_id))
+    }
+
+    /// Whether its invocations need not correspond to the elements that they write.
+    #[cfg(feature = "cli")]
+    pub(crate) fn may_scatter(&self, entry: &str) -> bool {
+        self.entries.iter().any(|it| it.name == entry && it.takes_ids && it.own_index.is_none())
     }
 }
 

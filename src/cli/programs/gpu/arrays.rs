@@ -14,7 +14,7 @@ use crate::error::{EvalError, Refusal};
 use crate::evaluator::gpu::arrays::{
     Arguments, Array, ClassArg, Extent, Grid, Interface, Output, Value, Variable, describe, npy,
 };
-use crate::evaluator::gpu::{GpuProgram, Kind, Size};
+use crate::evaluator::gpu::{Dispatch, GpuProgram, Groups, Kind, Size};
 use crate::program_inputs::inner_name;
 use crate::reply::{OutputFile, Payload, Reply};
 use crate::request::{Request, Slot, Source};
@@ -117,8 +117,10 @@ impl GpuRun {
             if self.program.is_none() && bound.any(|it| it == name) {
                 return Err(super::usage_error(&format!("`{name}` has both --bind and --file")));
             }
-            let is_repeated =
-                self.files[..index].iter().any(|it| it.split('=').next() == Some(name));
+            let is_repeated = self.files[..index]
+                .iter()
+                .filter_map(|it| inner_name(it.split('=').next()?).ok())
+                .any(|it| it == name);
             let is_bound = self
                 .buffers
                 .iter()
@@ -144,17 +146,17 @@ impl GpuRun {
             {
                 let interface = describe(&self.shader)?;
                 let name = spec.binding.name.as_str();
-                let floats =
-                    interface.at(&spec.binding)?.check_list(name, given, list, !spec.is_by_name)?;
-                if let Some((member, float)) = floats.first() {
-                    note!(
-                        "evalmesh: `{member}` is {float:e}, since it takes the bits of an integer"
-                    );
+                let variable = interface.at(&spec.binding)?;
+                if let Some(warning) = variable.check_list(name, given, list, !spec.is_by_name)? {
+                    note!("evalmesh: {warning}");
                 }
             }
         }
         let has_npy = request.payloads().filter_map(Payload::bytes).any(|it| npy::is_npy(it));
-        if self.program.is_some() && !has_npy {
+        if let Some(program) = self.program.as_ref().filter(|_| !has_npy) {
+            if !super::is_manifest(&self.path) {
+                self.warn_of_reduction(program, &request);
+            }
             return Ok((request, None));
         }
         let interface = describe(&self.shader)?;
@@ -173,6 +175,27 @@ impl GpuRun {
         let outputs = outputs.into_iter().map(|it| (self.file_name(&it.variable), it)).collect();
         let are_npy = has_npy || self.buffers.iter().any(|spec| spec.npy.is_some());
         Ok((request, Some(OutputFiles { outputs, are_npy })))
+    }
+
+    /// The default of version 0.1 covers the first output, which is too little for a sum.
+    fn warn_of_reduction(&self, program: &GpuProgram, request: &Request) {
+        let dispatch = program.stages.iter().flat_map(|it| &it.dispatches).next();
+        let Some(Dispatch { entry, groups: Groups::Cover { binding, .. } }) = dispatch else {
+            return;
+        };
+        let len_of = |name: &str| Some(inputs(request).find(|it| it.0 == name)?.1.len());
+        let Ok(sizes) = program.sizes(len_of) else { return };
+        let buffers = program.bindings.iter().zip(&sizes);
+        let larger: Vec<_> =
+            buffers.filter(|(_, size)| **size > sizes[*binding as usize]).collect();
+        // Describing a shader starts a process.
+        let may_reduce = (!larger.is_empty() || self.shader.contains("atomic"))
+            && describe(&self.shader).is_ok_and(|it| it.may_scatter(entry));
+        if may_reduce || larger.iter().any(|(buffer, _)| buffer.is_output()) {
+            note!(
+                "evalmesh: the dispatch covers only the first output; if that is too few, give --grid"
+            );
+        }
     }
 
     fn arguments(&self, interface: &Interface, request: &Request) -> Result<Arguments, Refusal> {

@@ -159,10 +159,10 @@ fn warn_of_flat_dispatch(program: &GpuProgram) {
     if !covering.is_empty()
         && may_read_y
         && let Ok(interface) = describe(&program.shader)
-        && let Some(flat) = covering.iter().find(|it| interface.has_several_dimensions(&it.entry))
+        && let Some(flat) = covering.iter().find(|it| interface.may_read_y(&it.entry))
     {
         note!(
-            "evalmesh: `{}` has several dimensions, but gets workgroups only along x; give `groups`",
+            "evalmesh: `{}` may read y or z, but gets workgroups only along x; give `groups`",
             printable(&flat.entry)
         );
     }

@@ -176,16 +176,17 @@ impl Variable {
     }
 
     /// Checks a buffer that was written as a list of 32-bit numbers of one type, padding included.
-    /// With `may_wrap`, a structure of several types takes the others by their bits. Returns the
-    /// floats that are given so, with their members.
+    /// With `is_lenient`, what version 0.1 ran and may be meant is no error, but returns a warning.
     pub(crate) fn check_list(
         &self,
         name: &str,
         given: Scalar,
         list: &[u8],
-        may_wrap: bool,
-    ) -> Result<Vec<(&str, f32)>, Refusal> {
-        let mut floats = Vec::new();
+        is_lenient: bool,
+    ) -> Result<Option<String>, Refusal> {
+        let is_cut = self.tail.is_some() && self.elements_in(list.len() as u64).is_err();
+        let mut warning =
+            is_cut.then(|| format!("the list for `{}` ends within an element", self.name));
         let has_given = self.fields.iter().any(|field| field.scalar == given);
         for (index, word) in list.as_chunks().0.iter().enumerate() {
             let word = u32::from_le_bytes(*word);
@@ -195,18 +196,24 @@ impl Variable {
             }
             let refuse = |why: &str| Err(self.refuse(name, &format!("number {} {why}", index + 1)));
             let Some(field) = self.fields.iter().find(|field| field.is_at(index * 4)) else {
-                return refuse("falls into padding, such as that after a `vec3`: put a 0 there");
+                let why = "falls into padding, such as that after a `vec3`: put a 0 there";
+                if is_cut || !is_lenient {
+                    return refuse(why);
+                }
+                warning = Some(format!("number {} for `{}` {why}", index + 1, self.name));
+                continue;
             };
             let fits = match (given, field.scalar) {
                 (Scalar::U32, Scalar::I32) | (Scalar::I32, Scalar::U32) => {
-                    word >> 31 == 0 || (may_wrap && has_given)
+                    word >> 31 == 0 || (is_lenient && has_given)
                 }
                 // A list has one type, so the floats of a mixed structure are given by their bits.
                 (Scalar::U32 | Scalar::I32, Scalar::F32) => {
                     let float = f32::from_bits(word);
-                    floats.push((field.path.as_str(), float));
+                    warning =
+                        Some(format!("`{}` is {float:e}, by the bits of an integer", field.path));
                     let is_mixed = self.fields.iter().any(|it| it.scalar != Scalar::F32);
-                    may_wrap && is_mixed && !float.is_subnormal() && !float.is_nan()
+                    is_lenient && is_mixed && !float.is_subnormal() && !float.is_nan()
                 }
                 (given, wanted) => given == wanted,
             };
@@ -214,7 +221,7 @@ impl Variable {
                 return refuse(&format!("is {given}, but `{}` is {}", field.path, field.scalar));
             }
         }
-        Ok(floats)
+        Ok(warning)
     }
 
     /// Whether the element shape stands for the outermost axis of this field.

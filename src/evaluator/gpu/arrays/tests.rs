@@ -81,6 +81,7 @@ fn a_list_is_refused_if_the_shader_would_see_other_numbers() {
         ("Mixed", Scalar::U32, &[4, one, 7], true),
         ("Mixed", Scalar::U32, &[4, 1], false),
         ("array<vec3u>", Scalar::U32, &[1, 2, 3, 0, 4, 5, 6, 0], true),
+        ("array<vec3u>", Scalar::U32, &[1, 2, 3, 1], true),
         ("array<vec3u>", Scalar::U32, &[1, 2, 3, 4, 5, 6], false),
     ];
     for (ty, given, words, fits) in cases {

@@ -51,7 +51,8 @@ fn functions<'a>(
 /// naga keeps the width of the operand, whatever type is asked for.
 fn in_bitcasts(module: &Module, info: &ModuleInfo, text: &str) -> Option<Fault> {
     // The module may have lost the type, but the text has enabled it.
-    if !text.split(|it| !is_of_word(it)).any(|word| word == "f16") {
+    let has_word = |word| text.split(|it| !is_of_word(it)).any(|it| it == word);
+    if !has_word("enable") || !has_word("f16") {
         return None;
     }
     for (function, types) in functions(module, info) {
@@ -136,7 +137,9 @@ fn in_layouts(module: &Module, text: &str) -> Option<Fault> {
 /// Of a structure's text. What is no plain number counts as the most that its size allows.
 fn largest_align(structure: &str, size: u32) -> u32 {
     let most = 1 << size.trailing_zeros().min(31);
-    let value = |rest: &str| rest.split(['(', ')']).nth(1)?.trim().parse().ok();
+    let value = |rest: &str| {
+        rest.split(['(', ')']).nth(1)?.trim().trim_end_matches(['u', 'i']).parse().ok()
+    };
     structure
         .split('@')
         .skip(1)

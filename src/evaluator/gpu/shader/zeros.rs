@@ -3,8 +3,9 @@
 //! Within a larger constant vector, naga 30 takes a zero vector for one number. Such a vector can
 //! also come out of a zero matrix, array or structure, under any alias.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use naga::common::wgsl::TypeContext;
 use naga::{ArraySize, Handle, Module, Scalar, ScalarKind, Type, TypeInner};
 
 use crate::error::Refusal;
@@ -14,10 +15,11 @@ use crate::evaluator::gpu::suspect::zero_values;
 /// `text` must be valid, and have no comments.
 pub(super) fn spell_out(text: &str) -> Result<String, Refusal> {
     let mut known = BTreeMap::new();
+    let mut aliases = BTreeSet::new();
     let mut explicit = String::new();
     let mut copied = 0;
     for (ty, end) in zero_values(text) {
-        let zeros = known.entry(ty).or_insert_with(|| arguments_for(text, ty));
+        let zeros = known.entry(ty).or_insert_with(|| arguments_for(text, ty, &mut aliases));
         explicit += &text[copied..end];
         explicit += zeros.as_deref().unwrap_or_default();
         copied = end;
@@ -26,12 +28,14 @@ pub(super) fn spell_out(text: &str) -> Result<String, Refusal> {
             return Err(Refusal::Shader(why.to_owned()));
         }
     }
-    Ok(explicit + &text[copied..])
+    explicit += &text[copied..];
+    explicit.extend(aliases);
+    Ok(explicit)
 }
 
 /// The parser says what type is meant. `None` for a built-in function, a very large type, or an
 /// array whose length is no plain number, since a name may be that of a local constant.
-fn arguments_for(text: &str, ty: &str) -> Option<String> {
+fn arguments_for(text: &str, ty: &str, aliases: &mut BTreeSet<String>) -> Option<String> {
     if !ty
         .split(',')
         .skip(1)
@@ -44,36 +48,32 @@ fn arguments_for(text: &str, ty: &str) -> Option<String> {
     let mut variables = module.global_variables.iter();
     let (_, variable) = variables.find(|(_, it)| it.name.as_deref() == Some(PROBE))?;
     let bytes = module.types[variable.ty].inner.size(module.to_ctx());
-    if bytes > MAX_TYPE_BYTES { None } else { arguments(&module, variable.ty) }
+    if bytes > MAX_TYPE_BYTES { None } else { arguments(&module, variable.ty, aliases) }
 }
 
-fn arguments(module: &Module, ty: Handle<Type>) -> Option<String> {
+fn arguments(module: &Module, ty: Handle<Type>, aliases: &mut BTreeSet<String>) -> Option<String> {
     let list = match module.types[ty].inner {
         TypeInner::Scalar(scalar) | TypeInner::Vector { scalar, .. } => vec![zero(scalar)],
         TypeInner::Matrix { columns, rows, scalar } => {
             vec![zero(scalar); columns as usize * rows as usize]
         }
         TypeInner::Array { base, size: ArraySize::Constant(len), .. } => {
-            vec![value(module, base)?; len.get() as usize]
+            vec![value(module, base, aliases)?; len.get() as usize]
         }
         TypeInner::Struct { ref members, .. } => {
-            members.iter().map(|it| value(module, it.ty)).collect::<Option<_>>()?
+            members.iter().map(|it| value(module, it.ty, aliases)).collect::<Option<_>>()?
         }
         _ => return None,
     };
     Some(list.join(","))
 }
 
-/// Its numbers are abstract, and take the types that the enclosing constructor has.
-fn value(module: &Module, ty: Handle<Type>) -> Option<String> {
-    let constructor = match module.types[ty].inner {
-        TypeInner::Vector { size, .. } => format!("vec{}", size as u8),
-        TypeInner::Matrix { columns, rows, .. } => format!("mat{}x{}", columns as u8, rows as u8),
-        TypeInner::Array { .. } => "array".to_owned(),
-        TypeInner::Struct { .. } => module.types[ty].name.clone()?,
-        _ => String::new(),
-    };
-    Some(format!("{constructor}({})", arguments(module, ty)?))
+/// A local variable may hide the name of any type, so this declares an alias.
+fn value(module: &Module, ty: Handle<Type>, aliases: &mut BTreeSet<String>) -> Option<String> {
+    let name = module.to_ctx().type_to_string(ty);
+    let alias = format!("{PROBE}_{:x}", crc32c::crc32c(name.as_bytes()));
+    aliases.insert(format!("\nalias {alias} = {name};"));
+    Some(format!("{alias}({})", arguments(module, ty, aliases)?))
 }
 
 fn zero(scalar: Scalar) -> String {

@@ -170,9 +170,9 @@ fn moved_inputs_are_outputs_and_with_mounts_their_old_names_are_listed() {
     let names = NameChanges::decode(&list).unwrap();
     assert_eq!(names.removed, ["a", "d", "d/e", "d/e/f", "kind"]);
     assert_eq!(names.new_directories, ["kind", "z", "z/e"].map(|it| it.parse().unwrap()));
-    let moves: Vec<_> =
+    let pairs: Vec<_> =
         names.moved_from.iter().map(|(to, from)| [to.as_str(), from.as_str()]).collect();
-    assert_eq!(moves, [["+", "a"], ["z", "d"], ["z/e", "d/e"], ["z/e/f", "d/e/f"]]);
+    assert_eq!(pairs, [["+", "a"], ["z", "d"], ["z/e", "d/e"], ["z/e/f", "d/e/f"]]);
     assert_eq!(mounted, moved);
 }
 
