@@ -39,6 +39,14 @@ class Interpreter(unittest.TestCase):
         self.assertEqual((result.status, result.stderr.decode()), (0, ""))
         return result
 
+    def test_a_program_gets_the_accept_of_its_tool(self):
+        @evalmesh.tool(pure=True, version=1)
+        def origin():
+            return evalmesh.run(INTERPRETER, ["-c", "print('own')"]).origin
+
+        self.succeed("print('own')", on=peer)
+        self.assertEqual(origin.options(accept="own")(), "computed")
+
     def test_the_agent_gets_the_file_of_cpython_from_a_peer_that_compiles_nothing(self):
         _, made = native(["-c", SOLUTION], {"data.csv": TABLE.read_bytes()})
         agent = [sys.executable, ROOT / "examples/python_sandbox.py", INTERPRETER, TABLE]

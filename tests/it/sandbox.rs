@@ -147,15 +147,17 @@ fn a_file_is_replaced_only_once_it_is_closed_and_keeps_its_attributes() {
 }
 
 #[test]
-fn a_map_says_that_its_directory_has_changed_before_an_input() {
+fn a_change_of_a_directory_before_the_input_ends_gets_a_warning() {
     let home = home();
-    let map = ["map", "--dir-ro", "d", "--file", "x={}", "--entry", "exit", ENDINGS];
-    let mut map = home.command(&map).stdin(Stdio::piped()).spawn().unwrap();
-    // More empty lines than a pipe holds, so this returns only after the directory was read.
-    map.stdin.as_mut().unwrap().write_all(&vec![b'\n'; 1 << 18]).unwrap();
-    fs::write(home.folder.path("d/a"), "new").unwrap();
-    let (_, told, _) = ended(&map.wait_with_output().unwrap());
-    assert!(told.contains("d/a has changed meanwhile"), "{told}");
+    for options in ["map --file x={} --entry exit", "run --entry read"] {
+        let args: Vec<_> = options.split(' ').chain(["--dir-ro", "d", ENDINGS]).collect();
+        let mut child = home.command(&args).stdin(Stdio::piped()).spawn().unwrap();
+        // More empty lines than a pipe holds, so this returns only after the directory was read.
+        child.stdin.as_mut().unwrap().write_all(&vec![b'\n'; 2 << 20]).unwrap();
+        fs::write(home.folder.path("d/a"), "new").unwrap();
+        let (_, told, _) = ended(&child.wait_with_output().unwrap());
+        assert!(told.contains("d/a has changed meanwhile"), "{told}");
+    }
 }
 
 #[cfg(unix)]

@@ -15,6 +15,7 @@ import { EvalmeshError, LimitExceeded, NodeLost, Trap } from "./errors.js";
 import { collectWarnings, messageOf, warnOnce } from "./errors.js";
 import type { Input, Output, ProgramOptions } from "./programs.js";
 import { listOf, map, noteError, noteProgram, run } from "./programs.js";
+import { running } from "./variants.js";
 
 const START_MILLIS = 60_000;
 /** Subclasses come first. */
@@ -62,7 +63,7 @@ function ask(job: Job): unknown[] {
   noteProgram(job.module, job.options, job.inputs);
   const { port, state } = (link ??= startWorker());
   Atomics.store(state, 0, SENT);
-  port.postMessage(job);
+  port.postMessage({ ...job, options: { ...job.options, accept: running()?.accept } });
   if (Atomics.wait(state, 0, SENT, START_MILLIS) === "timed-out") {
     link = undefined;
     port.close();

@@ -58,7 +58,11 @@ function replace(value: unknown, by: (value: object) => unknown): unknown {
   if (typeof value !== "object" || value === null) return value;
   if (Array.isArray(value)) return value.map((item) => replace(item, by));
   const copy = () => Object.entries(value).map(([key, item]) => [key, replace(item, by)]);
-  return by(value) ?? Object.fromEntries(copy());
+  return by(value) ?? (hasToJson(value) ? value : Object.fromEntries(copy()));
+}
+
+function hasToJson(value: object): boolean {
+  return "toJSON" in value && typeof value.toJSON === "function";
 }
 
 class Reader {

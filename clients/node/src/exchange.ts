@@ -431,6 +431,10 @@ export class Exchange {
     void this.#read({ kind: "volatile" });
   }
 
+  get accept(): string | undefined {
+    return this.#tool.options.accept ?? this.#parent?.accept;
+  }
+
   noteModule(path: string): void {
     if (this.isMemoised) this.#trackOwn(MODULE + path);
   }

@@ -129,7 +129,7 @@ async function* outcomes(
 
 /** The events of a program up to and including `end`, apart from warnings and errors. */
 export async function* events(path: string, request: object): AsyncGenerator<Event, void> {
-  const response = await start(path, request).catch(asLost);
+  const response = await start(path, { accept: running()?.accept, ...request }).catch(asLost);
   try {
     for (let event: Event | undefined; event?.name !== "end"; ) {
       event = await response.event().catch(asLost);
@@ -221,7 +221,8 @@ function snapshot(input: Input): Input {
     it instanceof Uint8Array || typeof it === "string" ? Buffer.from(it) : it;
   const files = byName("files", input.files, (file) => {
     if (typeof file === "string" || file instanceof Uint8Array) return copy(file);
-    if (typeof file?.path === "string") return { path: absolute(file.path) };
+    const isPath = typeof file?.path === "string" && Object.keys(file).length === 1;
+    if (isPath) return { path: absolute(file.path) };
     throw new TypeError("a file must be a string, a Uint8Array or { path }");
   });
   return { ...input, args: input.args?.slice(), stdin: copy(input.stdin), files };

@@ -22,6 +22,8 @@ export const TOOL_PREFIX = "=tool ";
 export interface Run {
   readonly isClosed: boolean;
   readonly isMemoised: boolean;
+  /** Its own `accept`, or else that of its caller. */
+  readonly accept: string | undefined;
   /** The function has used something that cannot be tracked. */
   noteVolatile(): void;
   /** The function runs the wasm module at this path. */

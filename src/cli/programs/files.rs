@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek};
 #[cfg(unix)]
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -115,6 +115,13 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(read_bounded(path, &file, remaining_len(&file))?)
 }
 
+pub(crate) fn is_stdin_a_pipe() -> bool {
+    #[cfg(unix)]
+    return fs::metadata("/dev/stdin").is_ok_and(|it| it.file_type().is_fifo());
+    #[cfg(not(unix))]
+    false
+}
+
 pub(crate) fn read_stdin() -> Result<Vec<u8>, Failure> {
     #[cfg(unix)]
     let len = std::os::fd::AsFd::as_fd(&io::stdin())
@@ -187,11 +194,16 @@ impl Mounts {
             name if name == file_name => Some(""),
             name => file_name.strip_prefix(name)?.strip_prefix('/'),
         };
-        let found = self.dirs.iter().filter_map(|mount| Some((mount, relative(mount)?)));
-        // Of merged directories, the one that the file came from.
-        found.max_by_key(|(mount, name)| {
-            (mount.name.len(), self.given_at(&mount.path, name).is_some())
-        })
+        let found = self
+            .dirs
+            .iter()
+            .enumerate()
+            .filter_map(|(index, mount)| Some((index, (mount, relative(mount)?))));
+        // Of merged directories, the last one that has the file. A new file goes to the first.
+        let found = found.rev().max_by_key(|(index, (mount, name))| {
+            (mount.name.len(), self.given_at(&mount.path, name).map(|_| *index))
+        });
+        found.map(|(_, it)| it)
     }
 
     /// As [`Self::find`], if the file is written back to that mount.
@@ -293,9 +305,12 @@ impl Mounts {
                 "evalmesh: {path} has other names; the program has changed only its copy of this one"
             );
         }
-        self.written
-            .borrow_mut()
-            .extend(targets.iter().filter_map(real).filter(|it| self.contains(it)));
+        self.written.borrow_mut().extend(
+            targets
+                .iter()
+                .filter_map(real)
+                .filter(|it| self.contains(it) || self.given.contains_key(it)),
+        );
         Ok(())
     }
 
@@ -340,15 +355,31 @@ impl Mounts {
         Some(given.path.clone())
     }
 
+    /// Whoever writes to standard input may expect the program to see what was written before.
+    pub(crate) fn warn_of_later_changes(&self) {
+        if let Some(path) = self.changed_meanwhile() {
+            note!(
+                "evalmesh: {} has changed meanwhile; the program got the files as they were before \
+                 its input came",
+                shown(&path)
+            );
+        }
+    }
+
     /// A file that somebody else has added to a mount, changed or removed since that was read.
-    pub(crate) fn changed_meanwhile(&self) -> Option<PathBuf> {
+    fn changed_meanwhile(&self) -> Option<PathBuf> {
         let written = self.written.borrow();
         let roots = self.dirs.iter().flat_map(|it| it.path.canonicalize());
         let entries = roots.flat_map(|root| {
             WalkDir::new(root).into_iter().filter_entry(|it| it.file_name() != GIT).flatten()
         });
         let files = entries.filter(|it| !it.file_type().is_dir()).map(DirEntry::into_path);
-        let changed = files.filter(|path| !written.contains(path) && self.has_changed(path));
+        let files =
+            files.chain(self.files.iter().map(|it| it.path.clone()).filter(|it| it.is_file()));
+        let streams: Vec<_> =
+            ["/dev/stdout", "/dev/stderr"].iter().flat_map(fs::canonicalize).collect();
+        let is_own = |path: &PathBuf| written.contains(path) || streams.contains(path);
+        let changed = files.filter(|path| !is_own(path) && self.has_changed(path));
         changed.chain(self.given.keys().filter(|path| !path.exists()).cloned()).next()
     }
 

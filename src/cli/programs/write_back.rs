@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tempfile::TempPath;
 
-use crate::cli::{Failure, exit};
+use crate::cli::{Failure, exit, note, printable};
 use crate::id::ContentId;
 use crate::program_inputs::GIT;
 use crate::reply::OutputFile;
@@ -79,12 +79,22 @@ pub(super) fn write_all(
     }
     let write = &mut || {
         let mut made = Vec::new();
-        result = directories
-            .iter()
-            .try_for_each(|it| {
-                it.make(&mut made).map_err(|error| WriteError::Failed(it.dir.join(it.name), error))
-            })
-            .and_then(|()| stage_and_rename(targets, &mut made));
+        for directory in directories {
+            // If it is to have files, writing them fails too. Its mode may have to protect them.
+            let Err(error) = directory.make(&mut made) else { continue };
+            let path = directory.dir.join(directory.name);
+            if path.is_dir() && directory.moved_from.is_some() {
+                result = Err(WriteError::Failed(path, error));
+            } else {
+                note!(
+                    "evalmesh: {}",
+                    printable(&format!("cannot make {}: {error}", path.display()))
+                );
+            }
+        }
+        if result.is_ok() {
+            result = stage_and_rename(targets, &mut made);
+        }
         if result.is_err() {
             for directory in made.iter().rev() {
                 // One that has a file by now stays.
@@ -182,8 +192,8 @@ impl Target<'_> {
         // A symlink stands for its target.
         let old = path.metadata().ok();
         let old = old.filter(fs::Metadata::is_file).map(|old| old.permissions());
-        // A symlink would lose this content when its target is written.
-        if !(path.is_symlink() && self.moved_from.is_some())
+        // A moved file brings its mode, and may replace a symlink whose target is written too.
+        if !(self.moved_from.is_some() && self.may_replace(path))
             && old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
             && has_content(path, self.bytes())
         {
@@ -238,7 +248,8 @@ impl Target<'_> {
             use std::os::unix::fs::PermissionsExt;
 
             let mut mode = own.mode();
-            let target = self.path();
+            let target = self.dir.canonicalize()?.join(self.name);
+            let moved = moved.canonicalize()?;
             for left in moved.ancestors().skip(1).take_while(|it| !target.starts_with(it)) {
                 let may_search = left.metadata()?.permissions().mode();
                 for (search, all) in [(0o010, 0o070), (0o001, 0o007)] {
@@ -302,9 +313,8 @@ fn copy_owner_and_attributes(original: &Path, file: &File) -> io::Result<()> {
 impl NewDirectory<'_> {
     fn make(&self, made: &mut Vec<PathBuf>) -> io::Result<()> {
         let path = self.dir.join(self.name);
-        let is_new = path.symlink_metadata().is_err();
         make_parents(self.dir, &Path::new(self.name).join("any file"), made)?;
-        if let Some(original) = self.moved_from.as_ref().filter(|_| is_new) {
+        if let Some(original) = &self.moved_from {
             #[cfg(unix)]
             copy_owner_and_attributes(original, &File::open(&path)?)?;
             fs::set_permissions(path, original.metadata()?.permissions())?;

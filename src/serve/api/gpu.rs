@@ -35,6 +35,7 @@ pub(super) struct Asked {
     class: Option<String>,
     timeout: Option<f64>,
     on: Option<String>,
+    pub(super) accept: Option<String>,
 }
 
 #[derive(Deserialize)]

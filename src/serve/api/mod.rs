@@ -68,13 +68,23 @@ impl Api {
         self.route(request).await.unwrap_or_else(|error| error.response())
     }
 
-    fn programs(&self, headers: &HeaderMap, attachments: Vec<Bytes>) -> Arc<Programs> {
-        Arc::new(Programs {
-            host: self.host.clone(),
+    fn programs(
+        &self,
+        headers: &HeaderMap,
+        attachments: Vec<Bytes>,
+        accept: Option<&str>,
+    ) -> Result<Arc<Programs>, ApiError> {
+        let host = match accept.map(str::parse) {
+            Some(Ok(accept)) => self.host.accept(accept),
+            Some(Err(why)) => return Err(ApiError::Invalid(format!("`accept`: {why}"))),
+            None => self.host.clone(),
+        };
+        Ok(Arc::new(Programs {
+            host,
             files: Arc::clone(&self.files),
             attachments,
             takes_attachments: headers.contains_key(ATTACHMENTS),
-        })
+        }))
     }
 
     async fn route(&self, request: Request<Incoming>) -> Responded {
@@ -105,15 +115,19 @@ impl Api {
                 self.calls.claims.get(id)?.commit(result)
             }
             (&Method::POST, [route @ ("programs" | "map")]) => {
-                let (asked, attachments) = parse_attached(&head.headers, body).await?;
-                let programs = self.programs(&head.headers, attachments);
+                let (asked, attachments) =
+                    parse_attached::<programs::Asked>(&head.headers, body).await?;
+                let programs =
+                    self.programs(&head.headers, attachments, asked.accept.as_deref())?;
                 if *route == "map" { programs.map(asked).await } else { programs.run(asked).await }
             }
             #[cfg(feature = "gpu")]
             (&Method::POST, ["gpu"]) => {
                 let body = http::read_body(body, MAX_ARRAY_BYTES).await?;
-                let (asked, attachments) = split_attached(&head.headers, body)?;
-                Ok(self.programs(&head.headers, attachments).run_shader(asked))
+                let (asked, attachments) = split_attached::<gpu::Asked>(&head.headers, body)?;
+                Ok(self
+                    .programs(&head.headers, attachments, asked.accept.as_deref())?
+                    .run_shader(asked))
             }
             (&Method::GET, ["status"]) => {
                 let node = self.host.status().await?.node.to_string();

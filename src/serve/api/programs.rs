@@ -50,6 +50,7 @@ pub(super) struct Asked {
     memory: Option<u64>,
     output: Option<u64>,
     on: Option<String>,
+    pub(super) accept: Option<String>,
     #[serde(default)]
     inputs: Vec<Input>,
 }

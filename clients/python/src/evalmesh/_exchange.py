@@ -426,6 +426,10 @@ class Exchange:
         """The function has used something that cannot be tracked."""
         self._track({"kind": "volatile"})
 
+    def accepted(self) -> str | None:
+        """Its own `accept`, or else that of its caller."""
+        return self.request.get("accept") or (self._parent.accepted() if self._parent else None)
+
     def note_module(self, path: str) -> None:
         """The function runs the wasm module at this path."""
         finish(self._track_variable(_inputs.MODULE + path, blocking=True))

@@ -72,7 +72,7 @@ def run(
     """
     request = _request(module, args, env, files, dirs)
     request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
-    return finish(_run(request | {"stdin": _data(stdin)}, check, on_output, blocking=True))
+    return finish(_run(request | {"stdin": _stdin(stdin)}, check, on_output, blocking=True))
 
 
 async def arun(
@@ -95,7 +95,7 @@ async def arun(
     """As `run`, for asyncio. Cancelling it stops the program, unless others wait for it."""
     request = _request(module, args, env, files, dirs)
     request |= _given(entry=entry, on=on) | _limits(timeout, cpu, memory, output)
-    return await _run(request | {"stdin": _data(stdin)}, check, on_output, blocking=False)
+    return await _run(request | {"stdin": _stdin(stdin)}, check, on_output, blocking=False)
 
 
 def map(
@@ -162,6 +162,9 @@ async def _amap(request: dict[str, Any], check: bool) -> AsyncIterator[Output | 
 
 async def start(path: str, request: dict[str, Any], blocking: bool) -> Connection:
     """Sends the request of a program. The caller closes the response."""
+    run = _variants.current.get()
+    if run and (accept := run.accepted()):
+        request = request | {"accept": accept}
     try:
         return await _node.post(path, request, blocking)
     except Unavailable as error:
@@ -320,7 +323,7 @@ def _inputs(inputs: Iterable[Input]) -> list[dict[str, Any]]:
 
 def _input(it: Input) -> dict[str, Any]:
     files = _by_name("files", it.files, _content)
-    return _given(args=_list(it.args), stdin=_data(it.stdin), files=files)
+    return _given(args=_list(it.args), stdin=_stdin(it.stdin), files=files)
 
 
 def _given(**fields: Any) -> dict[str, Any]:
@@ -340,6 +343,10 @@ def _by_name(
 
 def _content(file: str | bytes | os.PathLike[str]) -> Any:
     return {"path": absolute(file)} if isinstance(file, os.PathLike) else _data(file)
+
+
+def _stdin(data: str | bytes | None) -> bytes:
+    return b"" if data is None else _data(data)
 
 
 def _data(data: str | bytes) -> bytes:

@@ -107,7 +107,7 @@ pub(crate) fn run(args: &MapArgs) -> Result<u8, Failure> {
             let programs = program::Programs::new(args, words).await?;
             let result = run_all(args, listed, &programs).await;
             if listed.is_none() {
-                programs.warn_of_changed_directories();
+                programs.mounts.warn_of_later_changes();
             }
             programs.close().await;
             result

@@ -17,7 +17,7 @@ use crate::cli::programs::files;
 use crate::cli::programs::files::{Mounts, NamedFile};
 use crate::cli::programs::shader::Shader;
 use crate::cli::programs::{live, run};
-use crate::cli::{Failure, note};
+use crate::cli::{Failure, exit};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
@@ -41,7 +41,7 @@ pub(super) struct Programs<'a> {
     /// All that the requests of the jobs have in common.
     request: Request,
     shader: Shader,
-    mounts: Mounts,
+    pub(super) mounts: Mounts,
     /// With placeholders: the arguments, and the options `--file` that have any.
     arguments: Vec<String>,
     files: Vec<String>,
@@ -54,6 +54,16 @@ impl<'a> Programs<'a> {
     pub(super) async fn new(args: &'a MapArgs, mut words: Vec<String>) -> Result<Self, Failure> {
         let (files, shared): (Vec<_>, Vec<_>) =
             args.run.files.iter().cloned().partition(|file| has_placeholder(file));
+        let is_pipe =
+            |path: &str| Path::new(path).metadata().is_ok_and(|it| !it.is_file() && !it.is_dir());
+        if let Some((_, path)) = files
+            .iter()
+            .filter_map(|it| it.split_once('='))
+            .find(|(_, it)| is_pipe(it) && *it != "/dev/null")
+        {
+            let message = format!("{path} can be read only once");
+            return Err(Failure::new(exit::USAGE, message, "save it to a file first"));
+        }
         let mut arguments = words.split_off(1);
         let is_used = arguments.iter().chain(&args.stdin).any(|text| has_placeholder(text));
         arguments.extend((!is_used && files.is_empty()).then(|| "{}".to_owned()));
@@ -62,9 +72,7 @@ impl<'a> Programs<'a> {
         let (mut request, shader) = run::build_request(&args.run, &[], &shared, &mut mounts)?;
         // A pipe can be read only once.
         let mut stdin = args.stdin.as_deref();
-        if let Some(path) =
-            stdin.take_if(|it| Path::new(it).metadata().is_ok_and(|it| !it.is_file()))
-        {
+        if let Some(path) = stdin.take_if(|it| is_pipe(it)) {
             request = request.stdin(files::read(Path::new(path))?);
         }
         let node = args.run.node.open(&request.capabilities).await?;
@@ -100,17 +108,6 @@ impl<'a> Programs<'a> {
             stdin,
             outputs: RefCell::default(),
         })
-    }
-
-    /// Whoever sends the inputs one by one may expect a job to see what was written before.
-    pub(super) fn warn_of_changed_directories(&self) {
-        if let Some(path) = self.mounts.changed_meanwhile() {
-            let path = crate::cli::printable(&path.to_string_lossy());
-            note!(
-                "evalmesh: {path} has changed meanwhile, but all jobs got the directories as they \
-                 were at the start; `--file {{}}` is read for each job"
-            );
-        }
     }
 
     pub(super) async fn close(self) {
