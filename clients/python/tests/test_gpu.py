@@ -393,3 +393,8 @@ def test_a_doubtful_default_for_numbered_buffers_gets_a_warning(body, why):
     line = "run --class device --bind 0=f32:1,2 --bind 1=out:4 s.wgsl"
     done = subprocess.run([PROGRAM, *line.split()], capture_output=True, check=True)
     assert why in done.stderr.decode()
+
+
+def test_a_shader_may_redefine_the_name_of_a_type():
+    text = shader(body="y[id.x] = R().o.x + x[0];", more="alias vec3 = vec3f; struct R { o: vec3 }")
+    assert evalmesh.gpu(text, {"x": [1]}, {"y": 1})["y"].tolist() == [1]

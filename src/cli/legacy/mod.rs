@@ -137,7 +137,8 @@ pub(super) fn eval(args: &EvalArgs) -> Result<u8, Failure> {
 fn program_request(args: &EvalArgs) -> Result<(Request, Shader), Failure> {
     #[cfg(feature = "gpu")]
     if gpu::is_gpu(&args.program) {
-        let (mut request, run) = gpu::build_request(&args.program, &args.entry, &args.gpu, &[])?;
+        let (mut request, run) =
+            gpu::build_request(&args.program, &args.entry, &args.gpu, &args.files)?;
         request.options.steps = request.options.steps.or(args.fuel);
         return Ok((request, Shader { run: Some(run) }));
     }

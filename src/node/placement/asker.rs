@@ -297,6 +297,15 @@ impl Node {
             opened.session.whole_id(self, ticket.id, request).await.map_err(|it| (None, it))?;
         let accept: Accept = request.options.accept.clone().unwrap_or_default();
         match self.get_announced(id, &accept, Some(digest), ANNOUNCEMENT_TIME).await {
+            // For these classes the peer serves only its first answer.
+            Ok(answer)
+                if request.class.is_reproducible()
+                    && !request.accepts_recorded()
+                    && answer.reply.answer() != digest =>
+            {
+                let why = "the new output differs from the cached one; `forget` that to get it";
+                Err((None, EvalError::Failed(why.to_owned())))
+            }
             Ok(answer) => Ok((answer, Report { node: Some(peer), limits, refusals: Vec::new() })),
             Err(error) => Err((Some(Setback::Lost), error)),
         }

@@ -103,11 +103,9 @@ impl GpuRun {
         mut request: Request,
     ) -> Result<(Request, Option<OutputFiles>), Failure> {
         // As for any other name, a file takes the place of a manifest's own content.
-        if request
-            .inputs
-            .keys()
-            .any(|it| matches!(it, Slot::File(name) if name.as_str() == "stdin"))
-        {
+        let has_own = |it: &BufferSpec| it.binding.name.as_str() == "stdin" && it.bytes.is_some();
+        let is_file = |it: &Slot| matches!(it, Slot::File(name) if name.as_str() == "stdin");
+        if self.buffers.iter().any(has_own) && request.inputs.keys().any(is_file) {
             request.inputs.remove(&Slot::Stdin);
         }
         for (index, text) in self.files.iter().enumerate() {
@@ -143,6 +141,8 @@ impl GpuRun {
         for spec in &self.buffers {
             if let (Some(given), Some(list)) = (spec.numbers, &spec.bytes)
                 && !spec.is_member()
+                // A file may have replaced the list.
+                && inputs(&request).any(|(_, it)| it.bytes() == Some(list))
             {
                 let interface = describe(&self.shader)?;
                 let name = spec.binding.name.as_str();
@@ -189,7 +189,8 @@ impl GpuRun {
         let larger: Vec<_> =
             buffers.filter(|(_, size)| **size > sizes[*binding as usize]).collect();
         // Describing a shader starts a process.
-        let may_reduce = (!larger.is_empty() || self.shader.contains("atomic"))
+        let may_reduce = (!larger.is_empty()
+            || ["atomic", "workgroup_id"].iter().any(|it| self.shader.contains(it)))
             && describe(&self.shader).is_ok_and(|it| it.may_scatter(entry));
         if may_reduce || larger.iter().any(|(buffer, _)| buffer.is_output()) {
             note!(

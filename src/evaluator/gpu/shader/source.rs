@@ -84,7 +84,7 @@ pub(super) fn validate(
     capabilities.set(Capabilities::SUBGROUP | Capabilities::SUBGROUP_BARRIER, features.subgroups);
     let info = validate_with(module, text, capabilities | Capabilities::SHADER_FLOAT16)?;
     if !features.f16 && validate_with(module, text, capabilities).is_err() {
-        let why = "this device has no `f16`: choose another device class, \
+        let why = "this device has no `f16`: choose another device class or member (`on`), \
                    or read pairs of halves from `u32` with `unpack2x16float`";
         return Err(refusal(why, None));
     }

@@ -30,6 +30,10 @@ pub(super) fn spell_out(text: &str) -> Result<String, Refusal> {
     }
     explicit += &text[copied..];
     explicit.extend(aliases);
+    // The shader may have redefined a name that the aliases use, such as `vec3`.
+    if !known.is_empty() && naga::front::wgsl::parse_str(&explicit).is_err() {
+        return Ok(text.to_owned());
+    }
     Ok(explicit)
 }
 
