@@ -301,9 +301,7 @@ impl Mounts {
         }
         for path in aliased {
             let path = shown(&path);
-            note!(
-                "evalmesh: {path} has other names; the program has changed only its copy of this one"
-            );
+            note!("evalmesh: {path} has other names, of which the program had separate copies");
         }
         self.written.borrow_mut().extend(
             targets

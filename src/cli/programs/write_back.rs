@@ -226,7 +226,7 @@ impl Target<'_> {
         Ok(Some(temporary.into_temp_path()))
     }
 
-    /// The mode of the file that was renamed, else of the replaced one. Others gain access to neither.
+    /// The mode of the renamed file, else of the replaced one. Others gain access to neither.
     fn inherited(&self, old: Option<fs::Permissions>) -> Option<fs::Permissions> {
         let moved = self.moved_from.iter().flat_map(|path| self.effective_permissions(path));
         #[cfg(unix)]

@@ -193,9 +193,7 @@ impl GpuRun {
             || ["atomic", "workgroup_id"].iter().any(|it| self.shader.contains(it)))
             && describe(&self.shader).is_ok_and(|it| it.may_scatter(entry));
         if may_reduce || larger.iter().any(|(buffer, _)| buffer.is_output()) {
-            note!(
-                "evalmesh: the dispatch covers only the first output; if that is too few, give --grid"
-            );
+            note!("evalmesh: the dispatch covers only the first output; for more, give --grid");
         }
     }
 

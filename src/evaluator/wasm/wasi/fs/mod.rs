@@ -211,7 +211,7 @@ impl FileSystem {
 
     /// Marks a file as an output, subject to two limits. `max_outputs` varies between callers and
     /// must not influence the reply, which they share through the cache, so exceeding it ends the
-    /// evaluation. So does [`MAX_OUTPUT_FILES`] from ABI 3 on, since programs ignore a failed flush.
+    /// evaluation. So does [`MAX_OUTPUT_FILES`] from ABI 3 on: programs ignore a failed flush.
     fn mark_as_output(&mut self, id: FileId) -> Result<(), HostError> {
         if !self.files[id].is_output {
             if self.abi == WasmAbi::V2 && self.output_count >= MAX_OUTPUT_FILES {
