@@ -95,6 +95,13 @@ impl Fabric {
         expected
     }
 
+    /// Whether a member takes calls about streams, or is expected back in a moment.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_worth_calling(&self, now: Time, node: NodeId) -> bool {
+        (self.has_streams(node) && self.may_respond(now, self.liveness(now, node)))
+            || self.expected_members(now).contains(&node)
+    }
+
     /// Whether this node has just started, and does not know yet what the members hold. Once
     /// `false`, it stays so.
     pub(super) fn is_warming_up(&mut self, now: Time) -> bool {

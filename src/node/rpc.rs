@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::limits::POLL_TIME;
 use super::{Node, spawn, unix_micros};
@@ -93,6 +93,30 @@ impl Node {
         outcome.ok().and_then(Result::ok).unwrap_or(Outcome::Lost)
     }
 
+    /// As [`Self::call_peer`], but bridges a short break of the link. The peer may get the
+    /// operation more than once.
+    pub(super) async fn call_peer_patiently(
+        &self,
+        peer: NodeId,
+        name: ContentId,
+        op: Op,
+    ) -> Outcome {
+        let deadline = Instant::now() + POLL_TIME + BRIDGED_BREAK;
+        loop {
+            let outcome = self.call_peer(peer, name, op.clone()).await;
+            if outcome != Outcome::Lost || Instant::now() >= deadline {
+                return outcome;
+            }
+            sleep(RETRY_INTERVAL).await;
+            let now = self.inner.clock.now();
+            if self.inspect(move |driver| driver.fabric.is_worth_calling(now, peer)).await
+                != Ok(true)
+            {
+                return outcome;
+            }
+        }
+    }
+
     /// Handles a peer's call or response. Never blocks.
     pub(super) fn on_peer_call(&self, from: Caller, message: StreamMessage) {
         let (Caller::Member(peer) | Caller::Reader(peer)) = from else { return };
@@ -152,7 +176,7 @@ impl Node {
 }
 
 /// What stands for the name of a stream in a call that is about none.
-fn no_stream() -> ContentId {
+pub(super) fn no_stream() -> ContentId {
     ContentId::of(b"")
 }
 
@@ -160,5 +184,8 @@ fn no_stream() -> ContentId {
 const MAX_SERVED: usize = 512;
 /// How long a peer may take, beyond the time that an operation waits there.
 const RESPONSE_TIME: Duration = Duration::from_secs(3);
+/// As long as a paid call waits for a member. The peer keeps an idle session for longer.
+const BRIDGED_BREAK: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// A larger frame may use the connection for bulk data, so that it delays no heartbeat.
 const MAX_SMALL_FRAME: usize = 32 * 1024;

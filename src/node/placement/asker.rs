@@ -11,6 +11,7 @@ use crate::error::{EvalError, LimitHit, Refusal};
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_WORK_BYTES;
+use crate::node::rpc::no_stream;
 use crate::node::streams::{
     ANNOUNCEMENT_TIME, Location, Opened, StreamCall, StreamResponse, random_name,
 };
@@ -167,8 +168,7 @@ impl Node {
         });
         let (mut refusals, mut last_error) = (Vec::new(), None);
         loop {
-            let Some(node) = self.wait_for_job(number, assigned, only != Some(self.id())).await
-            else {
+            let Some(node) = self.wait_for_job(number, assigned, only).await else {
                 return Err(last_error.unwrap_or_else(|| self.why_not(only, &need)));
             };
             let attempt = if node == self.id() {
@@ -176,7 +176,7 @@ impl Node {
                 let attempt = self.attempt_here(opened, ticket.id, resolved).await;
                 attempt.map_err(|error| (lacks_means(&error).then_some(Setback::Declined), error))
             } else {
-                self.attempt_on_peer(opened, &ticket, node, request).await
+                self.attempt_on_peer(opened, &ticket, node, only.is_some(), request).await
             };
             let (setback, error) = match attempt {
                 Ok((answer, report)) => return Ok((answer, Report { refusals, ..report })),
@@ -190,7 +190,8 @@ impl Node {
                 state.waiting.insert(number, sender);
                 state.dispatcher.retry(number, node, setback, self.inner.clock.now().0)
             });
-            if !goes_on {
+            // The one node that may have it is tried again only if it was full.
+            if !goes_on || (only.is_some() && setback != Setback::Busy) {
                 return Err(error);
             }
             refusals.retain(|(known, _)| *known != node);
@@ -208,14 +209,24 @@ impl Node {
         &self,
         number: u64,
         mut assigned: oneshot::Receiver<NodeId>,
-        may_leave: bool,
+        only: Option<NodeId>,
     ) -> Option<NodeId> {
+        let may_leave = only != Some(self.id());
         let (placement, began) = (&self.inner.placement, self.inner.clock.now().0);
         let has_candidate = || placement.state().dispatcher.has_candidate(number);
         loop {
             if !has_candidate() {
                 if may_leave {
                     self.update_offers(began).await;
+                }
+                if let Some(peer) = only
+                    && may_leave
+                    && !has_candidate()
+                {
+                    let offered = self.call_peer_patiently(peer, no_stream(), Op::Offer).await;
+                    if let Outcome::Offer(offer) = offered {
+                        self.dispatch(|state| state.dispatcher.set_offer(peer, offer));
+                    }
                 }
                 if !has_candidate() {
                     return None;
@@ -278,10 +289,11 @@ impl Node {
         opened: &Opened,
         ticket: &Ticket,
         peer: NodeId,
+        is_only: bool,
         request: &Request,
     ) -> Result<(Answer, Report), Failed> {
         let kept = self.keep_output_on(peer, ticket.id, request);
-        let evaluating = self.evaluate_on_peer(opened, peer, request.clone());
+        let evaluating = self.evaluate_on_peer(opened, peer, is_only, request.clone());
         let evaluated = within(request.options.timeout, evaluating).await;
         let evaluated = evaluated.map_err(|error| (None, error)).flatten();
         kept.end(evaluated.as_ref().err().map(|(_, error)| error));
@@ -297,11 +309,12 @@ impl Node {
         }
     }
 
-    /// Ends when the peer has recorded the answer.
+    /// Ends when the peer has recorded the answer. `is_only` says that no other node may take over.
     async fn evaluate_on_peer(
         &self,
         opened: &Opened,
         peer: NodeId,
+        is_only: bool,
         request: Request,
     ) -> Result<(Digest, Bounds), Failed> {
         struct CancelOnDrop<'a>(Option<(&'a Node, ContentId, NodeId)>);
@@ -318,7 +331,15 @@ impl Node {
         let request = PeerRequest::try_from(request).map_err(|error| (None, error.into()))?;
         let (name, has_input) = (opened.name, opened.session.has_input());
         let mut cancel = CancelOnDrop(Some((self, name, peer)));
-        let setback = match self.call_peer(peer, name, Op::Open(request.into(), has_input)).await {
+        let call = |op| async move {
+            // Input that was sent during a break is lost.
+            if is_only && !has_input {
+                self.call_peer_patiently(peer, name, op).await
+            } else {
+                self.call_peer(peer, name, op).await
+            }
+        };
+        let setback = match call(Op::Open(request.into(), has_input)).await {
             Outcome::Done => None,
             outcome @ Outcome::Busy => Some((Setback::Busy, outcome)),
             outcome @ Outcome::Lost => Some((Setback::Unreachable, outcome)),
@@ -331,7 +352,7 @@ impl Node {
         }
         opened.move_to(Location::Peer(peer, name));
         loop {
-            match self.call_peer(peer, name, Op::Wait).await {
+            match call(Op::Wait).await {
                 Outcome::Pending => {}
                 Outcome::Answered(digest, limits) => return Ok((digest, limits)),
                 // A peer that does not know the session has restarted.

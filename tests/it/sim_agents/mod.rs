@@ -6,6 +6,7 @@ mod faults;
 mod generated;
 mod node_logic;
 mod paid;
+mod placed;
 mod planted;
 mod replaced;
 #[cfg(feature = "wasm")]
