@@ -20,6 +20,7 @@
 
 mod budget;
 mod clock;
+pub(crate) mod cutoffs;
 mod evict;
 mod fingerprints;
 mod garbage;

@@ -152,7 +152,8 @@ impl Cassette {
     /// Turns the present time in the metadata of a new record into its [`Self::observed_at`].
     pub(crate) fn date(&self, metadata: &mut Observation, facts: &mut Facts) {
         let now = metadata.observed_at;
-        metadata.observed_at = self.observed_at(metadata.request, &metadata.class, now);
+        let earliest = self.after_cutoffs(metadata.trace.as_ref(), now);
+        metadata.observed_at = self.observed_at(metadata.request, &metadata.class, earliest);
         facts.note_postdating(now, metadata.observed_at);
     }
 

@@ -41,9 +41,13 @@ impl RetractionStore {
         self.is_empty.store(set.len() == 0, Ordering::SeqCst);
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_empty.load(Ordering::SeqCst)
+    }
+
     /// Whether any retraction of an answer to this question satisfies `test`.
     pub(super) fn any(&self, id: ContentId, test: impl FnMut(&Retraction) -> bool) -> bool {
-        !self.is_empty.load(Ordering::SeqCst) && self.read().of_question(id).any(test)
+        !self.is_empty() && self.read().of_question(id).any(test)
     }
 
     /// Writes what the file lacks, which may include what an earlier call failed to write.

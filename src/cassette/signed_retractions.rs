@@ -26,6 +26,10 @@ use crate::request::{Accept, Class, Label};
 impl Cassette {
     /// Whether a signed retraction covers this record.
     pub(crate) fn is_withdrawn(&self, record: &Record) -> bool {
+        self.is_withdrawn_by_id(record) || self.is_cut_off(record)
+    }
+
+    fn is_withdrawn_by_id(&self, record: &Record) -> bool {
         self.inner.retractions.any(record.request, |it| {
             let is_named = it.concerns(record.producer) && it.answer == record.answer();
             record.observed_at <= it.until
@@ -35,7 +39,12 @@ impl Cassette {
 
     /// Whether a retraction also covers the earlier answers of others. An observation has replaced
     /// them, and they must not come back. A node that would not have used it keeps them.
-    fn outdates(&self, retraction: &Retraction, class: &Class, label: Option<Label>) -> bool {
+    pub(super) fn outdates(
+        &self,
+        retraction: &Retraction,
+        class: &Class,
+        label: Option<Label>,
+    ) -> bool {
         if *class != Class::Observed {
             return false;
         }
@@ -71,7 +80,9 @@ impl Cassette {
 
     /// Whether any answer to this question has a signed retraction.
     pub(crate) fn has_signed_retraction(&self, id: ContentId) -> bool {
-        self.inner.retractions.any(id, |_| true)
+        let has_cutoff = |records: Vec<Record>| records.iter().any(|it| self.is_cut_off(it));
+        let store = &self.inner.retractions;
+        store.any(id, |_| true) || (!store.is_empty() && self.records_of(id).is_ok_and(has_cutoff))
     }
 
     /// Whether this node has signed the retraction of the record's answer, and a member has
@@ -79,7 +90,9 @@ impl Cassette {
     pub(super) fn is_reinstated(&self, record: &Record) -> bool {
         let me = self.inner.ledger.node();
         let is_own = |it: &Retraction| it.by == me && it.answer == record.answer();
-        self.inner.retractions.any(record.request, is_own)
+        let has_own_cutoff =
+            || self.cutoffs(record.trace.as_ref()).iter().any(|it| it.retraction.by == me);
+        (self.inner.retractions.any(record.request, is_own) || has_own_cutoff())
             && (self.inner.index.latest_timestamp(&record.request))
                 .is_ok_and(|latest| record.observed_at > latest)
     }
@@ -133,13 +146,17 @@ impl Cassette {
     /// Whether the ledger retracts a peer's answer to this question that other nodes still use.
     pub(crate) fn is_retracted_here_only(&self, id: ContentId) -> Result<bool, CassetteError> {
         let me = self.inner.ledger.node();
+        let trust = self.trust();
         Ok(self.records_of(id)?.iter().any(|it| {
-            it.producer != me && self.is_trusted(it) && self.is_retracted(id, it.answer())
+            // This node's cutoff may hold only here too.
+            let is_used = trust.as_ref().is_none_or(|trust| trust.is_trusted(it))
+                && !self.is_withdrawn_by_id(it);
+            it.producer != me && is_used && self.is_retracted(id, it.answer())
         }))
     }
 
     /// All readable records of a question, whether they are valid or not.
-    fn records_of(&self, id: ContentId) -> Result<Vec<Record>, ReadError> {
+    pub(crate) fn records_of(&self, id: ContentId) -> Result<Vec<Record>, ReadError> {
         let mut records = Vec::new();
         for seq in self.inner.index.entries(&id)? {
             records.extend(record_at(&self.inner.ledger, seq)?.filter(|it| it.request == id));

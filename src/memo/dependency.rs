@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::record::RootKind;
+pub(crate) use crate::record::{NESTED, NESTED_TOOL, RESULT_ENCODING};
 use crate::reply::{Payload, Reply};
 
 /// The name of the only file in a reply that is a dependency list.
@@ -20,23 +21,12 @@ const LIST_FILE: &str = "look";
 /// variables, and the `=` keeps it from colliding with one.
 pub(crate) const WORKSPACE_LOCATION: &str = "=folder";
 
-/// The name of the dependency of results that c804c23 cannot decode. That version takes it for a
-/// variable that is not set, and so misses them.
-pub(crate) const RESULT_ENCODING: &str = "=encoding";
-
 /// The name of the dependency of notes that stay on one machine. Its fingerprint is a secret of the
 /// node, so no other node can compute the ids that follow from it.
 const MACHINE: &str = "=machine";
 
 /// How the name of the dependency on all inputs of a command begins.
 pub(crate) const COMMAND_INPUTS: &str = "=command ";
-
-/// The name of the dependency of all results whose tool has asked other tools. 490660e6 recorded
-/// these without it, and without what is needed to check them.
-pub(crate) const NESTED: &str = "=nested";
-
-/// How the name of the dependency on the definitions of a nested tool begins.
-pub(crate) const NESTED_TOOL: &str = "=tool ";
 
 /// Something that a tool or command read, such as a file's content or a directory listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -9,7 +9,7 @@
 //! Tools (cached functions that read files) need care. The record under the id of a tool call only
 //! lists which files the tool reads. Each actual result has its own id, which also covers the
 //! contents of these files. So one call can have many results, and forgetting the call retracts
-//! them all.
+//! them all. Those that this node does not hold are reached by a *cutoff*; see `cassette::cutoffs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,13 +20,14 @@ use serde::{Deserialize, Serialize};
 use super::Node;
 use super::driver::Event;
 use super::records::ledger_error;
+use crate::cassette::cutoffs::Group;
 use crate::cassette::{Cassette, CassetteError, Selection};
 use crate::error::EvalError;
 use crate::fabric::{ExtendedInput, Input};
-use crate::id::{ContentId, Digest};
-use crate::message::StoredRetractions;
+use crate::id::{ContentId, Digest, NodeId};
+use crate::message::{Retraction, StoredRetractions};
 use crate::record::Record;
-use crate::request::Name;
+use crate::request::{Class, Name};
 
 /// Retractions that are written together.
 const RETRACTION_BATCH: usize = 4096;
@@ -109,14 +110,88 @@ fn dependants_of(cassette: &Cassette, id: ContentId) -> Result<BTreeSet<AnswerKe
     Ok(found)
 }
 
+/// The result of a refresh, and what it replaces under other keys.
+struct Replacement {
+    new: Record,
+    /// The results of the same call that this node held before, unless they are for other inputs.
+    old: Vec<Record>,
+}
+
+impl Replacement {
+    /// For the latest answer of `me` to `id`. `None` unless that is a result with dependencies.
+    fn find(cassette: &Cassette, me: NodeId, id: ContentId) -> Result<Option<Self>, CassetteError> {
+        let own = cassette.records_of(id)?.into_iter().filter(|it| it.producer == me);
+        let Some(new) = own.max_by_key(|it| it.observed_at) else { return Ok(None) };
+        let Some(trace) = &new.trace else { return Ok(None) };
+        let Some(call) = trace.call().filter(|call| *call != id) else { return Ok(None) };
+        let is_replaced = |old: &Record| {
+            old.request != id
+                && old.trace.as_ref().is_some_and(|it| !it.contradicts(trace))
+                && !cassette.is_retracted(old.request, old.answer())
+                && !cassette.is_withdrawn(old)
+        };
+        let earlier = tool_results(cassette, call)?.into_iter().skip_while(|it| *it != new);
+        let old = earlier.filter(is_replaced).collect();
+        Ok(Some(Self { new, old }))
+    }
+
+    /// What to cut off. A tool that is not deterministic may have read other inputs before.
+    fn groups(&self) -> impl Iterator<Item = (Group<'_>, u64)> {
+        let traces = self.old.iter().chain([&self.new]).filter_map(|it| it.trace.as_ref());
+        traces.map(|trace| (Group::SameInputs(trace), self.new.observed_at.saturating_sub(1)))
+    }
+
+    /// Those that a cutoff misses, since their producer's clock was ahead.
+    fn misdated(&self) -> impl Iterator<Item = AnswerKey> {
+        self.old.iter().filter(|it| it.observed_at >= self.new.observed_at).map(answer_key)
+    }
+}
+
 impl Node {
     /// Retracts answers that this node holds: they are not served until they are computed again.
     /// Returns their questions.
     ///
     /// That holds in the whole fleet, also for nodes that are absent now, if this node produced the
     /// answer or is an administrator. Otherwise it holds on this node only.
+    /// On the same terms, [`Forget::Read`] also reaches answers that this node does not hold.
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
-        self.retract_selected(what, self.is_in_fleet()).await
+        let ids = self.retract_selected(what.clone(), self.is_in_fleet()).await?;
+        if let Forget::Read(path) = what
+            && self.is_in_fleet()
+        {
+            let now = self.unix_micros();
+            self.issue_retractions(move |node| {
+                let groups = Group::readers_of(&path).map(|group| (group, now));
+                Ok(node.cassette().sign_cutoffs(&node.inner.identity, groups))
+            })
+            .await?;
+        }
+        Ok(ids)
+    }
+
+    /// Retracts all results of a tool's call, wherever they are, on the terms of [`Self::forget`].
+    /// Returns the questions of those that this node holds.
+    pub(crate) async fn forget_call(&self, call: ContentId) -> Result<Vec<ContentId>, EvalError> {
+        let now = self.unix_micros();
+        // These are named, for older nodes and because their dates may be in the future.
+        let held = self.select(Selection::Of(call), usize::MAX).await?;
+        let ids =
+            self.retract_all(held.iter().map(answer_key).collect(), self.is_in_fleet()).await?;
+        if !self.is_in_fleet() {
+            return Ok(ids);
+        }
+        self.issue_retractions(move |node| {
+            // What its own observations have replaced must not come back, whoever has made it.
+            let mut own = tool_results(node.cassette(), call)?;
+            own.retain(|it| it.producer == node.id() && it.class == Class::Observed);
+            let replaced = own
+                .iter()
+                .filter_map(|it| Some((Group::SameInputs(it.trace.as_ref()?), it.observed_at)));
+            let groups = replaced.chain([(Group::Call(call), now)]);
+            Ok(node.cassette().sign_cutoffs(&node.inner.identity, groups))
+        })
+        .await?;
+        Ok(ids)
     }
 
     /// Like [`Self::forget`], for a value that is routinely replaced by a newer one. Only connected
@@ -126,17 +201,39 @@ impl Node {
         self.retract_selected(Forget::Answer(id), false).await
     }
 
-    /// Withdraws the observations that this node's latest one has replaced, in the whole fleet.
-    /// Members that are connected fetch the new one anyway, but those that are away would not.
+    /// Withdraws what this node's latest answer to a question has replaced: earlier observations
+    /// of that question, and earlier results of the same call under any other key.
     pub(crate) async fn withdraw_replaced(&self, id: ContentId) -> Result<(), EvalError> {
+        let (cassette, me) = (self.cassette().clone(), self.id());
+        let find = move || Replacement::find(&cassette, me, id).map_err(ledger_error);
+        let replacement = self.run_blocking(find).await?;
         if !self.is_in_fleet() {
-            return Ok(());
+            let all = replacement.iter().flat_map(|it| &it.old).map(answer_key).collect();
+            return self.retract_all(all, false).await.map(drop);
         }
+        let misdated: BTreeSet<_> = replacement.iter().flat_map(Replacement::misdated).collect();
+        self.issue_retractions(move |node| {
+            let (cassette, signer) = (node.cassette(), &node.inner.identity);
+            let groups = replacement.iter().flat_map(Replacement::groups);
+            let mut retractions = cassette.sign_cutoffs(signer, groups);
+            retractions.extend(cassette.sign_replacement(signer, id)?);
+            Ok(retractions)
+        })
+        .await?;
+        if !misdated.is_empty() {
+            self.retract_all(misdated, true).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores and spreads the retractions that `sign` makes.
+    async fn issue_retractions(
+        &self,
+        sign: impl FnOnce(&Self) -> Result<Vec<Retraction>, CassetteError> + Send + 'static,
+    ) -> Result<(), EvalError> {
         let node = self.clone();
-        let sign = move || {
-            let signed = node.cassette().sign_replacement(&node.inner.identity, id);
-            Ok(node.cassette().store_retractions(Vec::from_iter(signed.map_err(ledger_error)?)))
-        };
+        let sign =
+            move || Ok(node.cassette().store_retractions(sign(&node).map_err(ledger_error)?));
         let (stored, saved) = self.run_blocking(sign).await?;
         self.spread(stored).await?;
         saved.map_err(ledger_error)
@@ -153,21 +250,33 @@ impl Node {
         may_sign: bool,
     ) -> Result<Vec<ContentId>, EvalError> {
         let (cassette, copies) = (self.cassette().clone(), self.argument_copies());
-        let activity = std::sync::Arc::clone(&self.inner.activity);
         let find = move || {
-            let found = what.find(&cassette).map_err(ledger_error)?;
-            for (id, _) in &found {
-                copies.remove(*id);
-            }
-            activity.forget(&found.iter().map(|(id, _)| *id).collect::<Vec<_>>());
             // The result of a tool with side effects is never found, but has a copy too.
             if let Forget::Answer(id) | Forget::AnswerAndDependants(id) = what {
                 copies.remove(id);
             }
-            Ok(found)
+            what.find(&cassette).map_err(ledger_error)
         };
-        let found: Vec<_> = self.run_blocking(find).await?.into_iter().collect();
-        let ids = found.iter().map(|(id, _)| *id).collect();
+        self.retract_all(self.run_blocking(find).await?, may_sign).await
+    }
+
+    async fn retract_all(
+        &self,
+        found: BTreeSet<AnswerKey>,
+        may_sign: bool,
+    ) -> Result<Vec<ContentId>, EvalError> {
+        let found = Vec::from_iter(found);
+        let ids: Vec<_> = found.iter().map(|(id, _)| *id).collect();
+        let node = self.clone();
+        let erase = move || {
+            let copies = node.argument_copies();
+            for id in &ids {
+                copies.remove(*id);
+            }
+            node.inner.activity.forget(&ids);
+            Ok(ids)
+        };
+        let ids = self.run_blocking(erase).await?;
         // If this clock is ahead, members date their next answer just after the signed retraction.
         // That must also be after the one in the ledger.
         let now = self.unix_micros();

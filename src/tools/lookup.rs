@@ -193,7 +193,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Returned, EvalError> {
         let replaced = old.as_ref().filter(|old| old.would_hide(&question)).map(Hit::key);
         let run = Run::new(self, question, &asked.arguments, replaced);
-        if old.is_some() && records && self.is_paid() {
+        // A call that both reads and records shares its run, so this one is forced.
+        if records && self.class.is_memoised() {
             run.refresh().await
         } else {
             run.alone(records).await
@@ -344,20 +345,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         question: &Question,
         list: Vec<Dependency>,
     ) -> Result<Question, EvalError> {
-        let (fingerprints, tools) = self.state_after(question, list).await?;
-        Ok(question.extended(fingerprints)?.with_tools(tools))
-    }
-
-    /// The current state of the dependencies in the answer to `question`.
-    async fn state_after(
-        &self,
-        question: &Question,
-        list: Vec<Dependency>,
-    ) -> Result<(Fingerprints, DefinitionsByName), EvalError> {
         // Such a list leads to a result that may be stale, so a new chain branches off before it.
         let list =
             if question.has_unchecked_calls(&list) { vec![Dependency::nested()] } else { list };
-        self.current_state(list).await
+        let (fingerprints, tools) = self.current_state(list).await?;
+        Ok(question.extended(fingerprints)?.with_tools(tools))
     }
 
     /// As [`Self::current_fingerprints`], also for dependencies on nested tools.

@@ -65,7 +65,7 @@ pub(crate) use self::miss::{Compared, compare};
 pub use self::miss::{Miss, Nearest, NoAnswer};
 pub use self::notes::{Notes, Sources};
 pub use self::placement::Offered;
-use self::question::{CallStack, MAX_CHAIN_LEN};
+use self::question::CallStack;
 use self::tape::Tape;
 use self::variants::{Catalog, Running, Variant};
 use self::workspace::{Choice, Workspace};
@@ -465,8 +465,8 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         self.for_one_call(Policy::Replay).call(arguments).await
     }
 
-    /// Retracts the answer for these arguments and the current files, so that the next call runs
-    /// the tool. Returns whether there was one.
+    /// Retracts the answers for these arguments, whatever they have read, so that the next call
+    /// runs the tool. Returns whether there was one.
     pub async fn forget(&self, arguments: &A) -> Result<bool, EvalError> {
         self.forget_encoded(Encoded::new(arguments)?).await
     }
@@ -476,24 +476,10 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         if let Some(tape) = self.host.tape_path().map(Tape::at) {
             return self.forget_on(tape, &asked).await;
         }
-        let mut retracted_any = false;
-        // Retracting one answer may uncover an older one, on this node or another. The limit on the
-        // length of a chain only serves to bound the loop.
-        for _ in 0..MAX_CHAIN_LEN {
-            let (question, found) = self.find(&asked).await?;
-            let has_retracted = match found {
-                Ok(hit) => self.forget_hit(&hit).await?,
-                Err(_) => self.forget_shared(&asked, &question).await?,
-            };
-            if !has_retracted {
-                break;
-            }
-            retracted_any = true;
-        }
-        Ok(retracted_any)
+        self.forget_results(&asked).await
     }
 
-    /// Runs the tool unconditionally. The result replaces the recorded one.
+    /// Runs the tool unconditionally. The result replaces those recorded for the same inputs.
     pub async fn refresh(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
         self.for_one_call(Policy::WriteOnly).call(arguments).await
     }

@@ -90,12 +90,6 @@ impl Definitions {
         let bytes = postcard::to_stdvec(&(distinct, copy));
         tagged(b"definitions", &bytes.expect("plain values encode into memory"))
     }
-
-    /// The fingerprint that each of them has in a process without the others.
-    pub(super) fn single_fingerprints(&self, outer: &Outer<'_>) -> BTreeSet<Digest> {
-        let single = |it: &Definition| Self(Arc::new([it.clone()].into())).fingerprint(outer);
-        self.0.iter().map(single).collect()
-    }
 }
 
 /// The answer of a nested call, with the terms on which the inner tool uses answers.

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::encoding::{self, Encoded};
 use super::lookup::Asked;
-use super::question::Answered;
+use super::question::{Answered, Question};
 use super::workspace::{Choice, Workspace};
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
 use crate::client::stream_reader::Source;
@@ -117,16 +117,19 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Self { place, ..self.clone() }
     }
 
-    /// Whether the recorded reply cannot be used, and a peer could compute one that can.
+    /// Whether what is recorded leads to no usable reply, and a peer could compute one.
     async fn has_outdated_reply(&self, asked: &Asked) -> Result<bool, EvalError> {
         if self.place == Place::Anywhere && self.host.age_limit().is_none() {
             // This node will do as well, and a long `map` saves a lookup for each input.
             return Ok(false);
         }
-        let (_, Ok(hit)) = self.find(asked).await? else { return Ok(false) };
         let is_of_tools = |it: &Dependency| *it == Dependency::nested() || it.tool().is_some();
-        Ok(hit.question.fingerprints.keys().all(is_of_tools)
-            && !self.is_usable(&hit, asked).await?)
+        let suits_peer = |question: &Question| question.fingerprints.keys().all(is_of_tools);
+        Ok(match self.find(asked).await? {
+            (_, Ok(hit)) => suits_peer(&hit.question) && !self.is_usable(&hit, asked).await?,
+            // The list of dependencies outlasts a retracted reply.
+            (last, Err(_)) => last.id != asked.first.id && suits_peer(&last),
+        })
     }
 
     /// As `shared_answer`, once a peer has computed the result or this node has a free job.

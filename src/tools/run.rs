@@ -62,6 +62,8 @@ pub(super) const UNCACHEABLE: EvalError = EvalError::Limit(LimitHit::Depth { bou
 /// The same if it cannot be cached because a nested call was dropped or has failed.
 pub(super) const INCOMPLETE: EvalError = EvalError::Limit(LimitHit::Depth { bound: 1 });
 
+pub(super) const OLDER_NODE: &str = "is refreshed or forgotten on a node of an earlier release, \
+    so an older answer may come back; restart the node with this release";
 const UNKNOWN_TOOL: &str = "which is defined while it runs or belongs to another node, so its \
     answer is not reused; define both tools beforehand, on one node";
 const AMBIGUOUS_TOOL: &str = "and several different tools have that name, so its answers are not \
@@ -211,20 +213,28 @@ impl Run {
         .await
     }
 
-    /// As [`Self::alone`], for an observation that takes the place of earlier ones.
+    /// As [`Self::alone`], for a reply that takes the place of earlier ones.
     pub(super) async fn refresh(self) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
             let (reply, recording) = run.evaluate(true).await?;
             let recorded = run.record_unclaimed(recording).await;
             if let Some(full) = &recorded {
                 for id in BTreeSet::from([run.question.id, full.id]) {
-                    // If this fails, as on a node of 490660e6, connected members still follow.
-                    drop(run.host.call(calls::withdraw_replaced(id)).await);
+                    run.withdraw_replaced(id).await;
                 }
             }
             Ok((reply, recorded))
         })
         .await
+    }
+
+    /// A failure is only a warning, since the caller must get a reply that may have cost money.
+    async fn withdraw_replaced(&self, id: ContentId) {
+        match self.host.call_if_known(calls::withdraw_replaced(id)).await {
+            Ok(None) if let Some(identity) = &self.identity => identity.warn_once(OLDER_NODE),
+            Ok(_) => {}
+            Err(error) => warn_of_older_answer(&self.question, &error.into()),
+        }
     }
 
     /// Runs the tool, and adds its reply to a tape, in place of the entries `replaced`. Holds
@@ -482,6 +492,11 @@ impl Run {
         }
         Some(full_question)
     }
+}
+
+pub(super) fn warn_of_older_answer(question: &Question, error: &EvalError) {
+    let tool = question.request.kind();
+    warn_user(&format!("an older answer of `{tool}` may outlive its refresh: {error}"));
 }
 
 /// Aborts a task, like tokio-util's `AbortOnDropHandle`, but leaves its `JoinHandle` to others.

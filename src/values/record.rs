@@ -21,6 +21,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
+#[cfg(feature = "node")]
+pub(crate) use self::trace::{NESTED, NESTED_TOOL, RESULT_ENCODING};
 pub use self::trace::{Root, RootKind, Trace};
 use crate::canonical;
 use crate::error::LimitHit;

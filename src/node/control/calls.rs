@@ -175,6 +175,10 @@ pub(crate) fn forget(what: Forget) -> Typed<Vec<ContentId>> {
     typed!(Call::Forget(what), Response::Forgotten(ids) => ids)
 }
 
+pub(crate) fn forget_results(call: ContentId) -> Typed<Vec<ContentId>> {
+    typed!(Call::ForgetResults(call), Response::Forgotten(ids) => ids)
+}
+
 pub(crate) fn retracted_here_only(ids: Vec<ContentId>) -> Typed<Vec<ContentId>> {
     typed!(Call::RetractedHereOnly(ids), Response::Forgotten(ids) => ids)
 }

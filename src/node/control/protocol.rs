@@ -128,7 +128,7 @@ pub(crate) enum Call {
     Clients,
     /// As `Get`. Without an `Accept`, the node's own holds.
     GetOnTerms(ContentId, Option<Accept>, Terms),
-    /// Withdraws the observations that the node's latest one has replaced, in the whole fleet.
+    /// Withdraws what the node's latest answer to a question has replaced, in the whole fleet.
     WithdrawReplaced(ContentId),
     /// Refutations and labels.
     Trust(TrustCall),
@@ -136,6 +136,8 @@ pub(crate) enum Call {
     Delay(ContentId, Option<Accept>),
     /// The class of the best GPU at a place. Without an `Accept`, the node's own holds.
     DeviceClass(Place, Option<Accept>),
+    /// Retracts all results of the tool call with this first question.
+    ForgetResults(ContentId),
 }
 
 impl Call {
@@ -153,6 +155,7 @@ impl Call {
             Self::Clients
             | Self::GetOnTerms(..)
             | Self::WithdrawReplaced(_)
+            | Self::ForgetResults(_)
             | Self::Trust(_)
             | Self::Delay(..)
             | Self::DeviceClass(..) => 14,

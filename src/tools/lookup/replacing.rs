@@ -1,26 +1,38 @@
-//! What a refresh or a retraction must reach besides the answer that a lookup finds.
+//! Retracts the answers of a call, for `forget` and after a refresh.
+//!
+//! Those that a lookup finds are retracted by name, which all releases understand. The node reaches
+//! the others by their traces; see `cassette::cutoffs`.
 
 use serde::Serialize;
 
-use super::{Asked, Hit};
-use crate::client::warn_user;
+use super::Asked;
 use crate::error::EvalError;
-use crate::memo::dependency::{Dependency, Fingerprints};
+use crate::node::control::calls;
 use crate::reply::Reply;
 use crate::request::Class;
-use crate::tools::nested::DefinitionsByName;
 use crate::tools::question::{MAX_CHAIN_LEN, Question};
-use crate::tools::variants::outer;
+use crate::tools::run::{OLDER_NODE, warn_of_older_answer};
 use crate::tools::{Forget, Tool};
 
-/// Bounds the combinations of inner tools for which answers are looked for.
-const MAX_CHOICES: usize = 256;
-
 impl<A: Serialize, T, E> Tool<A, T, E> {
-    /// Retracts an answer that a lookup has just found. Returns whether anything was retracted.
-    pub(in crate::tools) async fn forget_hit(&self, hit: &Hit) -> Result<bool, EvalError> {
-        self.host.until_recorded(&hit.answer).await?;
-        Ok(!self.host.forget(Forget::Answer(hit.question.id)).await?.is_empty())
+    /// Retracts all results of a call. Returns whether this node has found any.
+    pub(in crate::tools) async fn forget_results(&self, asked: &Asked) -> Result<bool, EvalError> {
+        let mut has_retracted = false;
+        // Retracting one answer may uncover an older one, on this node or another. The limit on the
+        // length of a chain only serves to bound the loop.
+        for _ in 0..MAX_CHAIN_LEN {
+            let (_, Ok(hit)) = self.find(asked).await? else { break };
+            self.host.until_recorded(&hit.answer).await?;
+            if self.host.forget(Forget::Answer(hit.question.id)).await?.is_empty() {
+                break;
+            }
+            has_retracted = true;
+        }
+        match self.host.call_if_known(calls::forget_results(asked.first.id)).await? {
+            Some(others) => has_retracted |= !others.is_empty(),
+            None => self.checked_identity()?.warn_once(OLDER_NODE),
+        }
+        Ok(has_retracted)
     }
 
     /// A failure is only a warning, since the caller must get a reply that may have cost money.
@@ -31,8 +43,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         recorded: Option<&Question>,
     ) {
         if let Err(error) = self.forget_replaced(asked, reply, recorded).await {
-            let tool = asked.first.request.kind();
-            warn_user(&format!("an older answer of `{tool}` may outlive its refresh: {error}"));
+            warn_of_older_answer(&asked.first, &error);
         }
     }
 
@@ -44,77 +55,26 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         reply: &Reply,
         recorded: Option<&Question>,
     ) -> Result<(), EvalError> {
-        if recorded.is_none() && !reply.status.is_ok() {
+        let Some(recorded) = recorded else {
+            if reply.status.is_ok() {
+                // No trace says which inputs the reply was for.
+                self.forget_results(asked).await?;
+            }
+            return Ok(());
+        };
+        if recorded.request.class == Class::Observed {
+            // Another observation that is found now is a later one.
             return Ok(());
         }
-        // Another observation that is found after a recorded one is a later one.
-        let may_be_hidden = recorded.is_none_or(|it| it.request.class != Class::Observed);
         for _ in 0..MAX_CHAIN_LEN {
-            let (question, found) = self.find(asked).await?;
-            match found {
-                Ok(hit) if may_be_hidden && hit.answer.reply.answer() != reply.answer() => {
-                    if recorded.is_none() {
-                        self.forget_hit(&hit).await?;
-                    } else {
-                        // Only this one, since the question also has the new answer.
-                        self.host.until_recorded(&hit.answer).await?;
-                        self.host.retract(hit.question.id, hit.answer.reply.answer()).await?;
-                    }
-                }
-                _ => return self.forget_shared(asked, &question).await.map(drop),
+            let (_, Ok(hit)) = self.find(asked).await? else { break };
+            if hit.answer.reply.answer() == reply.answer() {
+                break;
             }
+            // Only this one, since the question also has the new answer.
+            self.host.until_recorded(&hit.answer).await?;
+            self.host.retract(hit.question.id, hit.answer.reply.answer()).await?;
         }
         Ok(())
-    }
-
-    /// While several tools have the name of an inner one, this copy has answers of its own. This
-    /// retracts those that are used with any single one of these tools. `question` ends the chain.
-    pub(in crate::tools) async fn forget_shared(
-        &self,
-        asked: &Asked,
-        question: &Question,
-    ) -> Result<bool, EvalError> {
-        if self.choices(Fingerprints::new(), &question.tools)?.len() < 2 {
-            return Ok(false);
-        }
-        let (mut open, mut has_retracted) = (vec![asked.first.clone()], false);
-        for _ in 0..MAX_CHAIN_LEN + MAX_CHOICES {
-            let Some(question) = open.pop() else { break };
-            let answer = match self.host.lookup(question.request.clone()).await {
-                Err(EvalError::NotHeld { .. }) => continue,
-                answer => answer?,
-            };
-            let Some(list) = Dependency::decode_list(&answer.reply) else {
-                has_retracted |= self.forget_hit(&Hit { question, answer }).await?;
-                continue;
-            };
-            let (fingerprints, tools) = self.state_after(&question, list).await?;
-            for choice in self.choices(fingerprints, &tools)? {
-                open.push(question.extended(choice)?);
-            }
-        }
-        Ok(has_retracted)
-    }
-
-    /// The fingerprints of each process that has only one of the tools of each name.
-    fn choices(
-        &self,
-        fingerprints: Fingerprints,
-        tools: &DefinitionsByName,
-    ) -> Result<Vec<Fingerprints>, EvalError> {
-        let outer = outer(&self.host, &self.workspace, &self.catalog, self.checked_identity()?)?;
-        let mut choices = vec![fingerprints];
-        for (name, definitions) in tools.iter().filter(|(_, it)| it.is_ambiguous(&outer)) {
-            let singles = definitions.single_fingerprints(&outer);
-            let with_each = |choice: Fingerprints| {
-                singles.iter().map(move |single| {
-                    let mut choice = choice.clone();
-                    choice.insert(Dependency::on_tool(name), *single);
-                    choice
-                })
-            };
-            choices = choices.into_iter().flat_map(with_each).take(MAX_CHOICES).collect();
-        }
-        Ok(choices)
     }
 }

@@ -5,9 +5,22 @@
 //! dependency, with a hash of what was seen. The result is reused only if all roots have the same
 //! hashes in the caller's workspace, the project directory in which it works.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::id::Digest;
+use crate::id::{ContentId, Digest};
+
+/// The name of the dependency of results that c804c23 cannot decode. That version takes it for a
+/// variable that is not set, and so misses them.
+pub(crate) const RESULT_ENCODING: &str = "=encoding";
+
+/// The name of the dependency of all results whose tool has asked other tools. 490660e6 recorded
+/// these without it, and without what is needed to check them.
+pub(crate) const NESTED: &str = "=nested";
+
+/// How the name of the dependency on the definitions of a nested tool begins.
+pub(crate) const NESTED_TOOL: &str = "=tool ";
 
 /// What the fingerprint of a [`Root`] covers. New variants must be added at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -59,4 +72,33 @@ pub struct Root {
 pub struct Trace {
     /// What it read.
     pub roots: Vec<Root>,
+}
+
+impl Trace {
+    /// The id of the call that was evaluated: for a tool, its first question.
+    pub(crate) fn call(&self) -> Option<ContentId> {
+        let root = self.roots.iter().find(|root| root.kind == RootKind::Question)?;
+        Some(ContentId::from_bytes(*root.fingerprint.as_bytes()))
+    }
+
+    /// The roots that describe the surroundings, and not the call, its inner tools or its result.
+    pub(crate) fn inputs(&self) -> impl Iterator<Item = &Root> {
+        self.roots.iter().filter(|Root { kind, name, .. }| match kind {
+            RootKind::Question => false,
+            RootKind::External => {
+                name != NESTED && name != RESULT_ENCODING && !name.starts_with(NESTED_TOOL)
+            }
+            _ => true,
+        })
+    }
+
+    /// Whether both have read some input, and found it different.
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes refresh answers"))]
+    pub(crate) fn contradicts(&self, other: &Self) -> bool {
+        let seen: BTreeMap<_, _> =
+            self.inputs().map(|it| ((it.kind, &it.name), it.fingerprint)).collect();
+        other
+            .inputs()
+            .any(|it| seen.get(&(it.kind, &it.name)).is_some_and(|own| *own != it.fingerprint))
+    }
 }

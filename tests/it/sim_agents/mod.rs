@@ -1,6 +1,7 @@
 //! Async agents on a simulated fleet.
 
 mod clocks;
+mod cutoffs;
 mod failures;
 mod faults;
 mod generated;

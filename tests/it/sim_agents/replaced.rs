@@ -22,6 +22,16 @@ fn slow_price(node: &Host, now: u32, takes: Duration) -> Tool<(), u32, ToolError
     node.tool("price", 1, read).observed().key(&())
 }
 
+/// Asks for the price, and gives `now` if it runs.
+fn report(node: &Host, now: u32) -> Tool<(), u32, ToolError> {
+    let inner = price(node, 0);
+    let write = move |call: Call, (): ()| {
+        let inner = inner.clone();
+        async move { call.ask(&inner, &()).await.map(|_| now).map_err(ToolError::from) }
+    };
+    node.tool("report", 1, write).observed().key(&())
+}
+
 async fn call(fleet: &Fleet, index: usize, now: u32) -> u32 {
     let call = move |node: Host| async move { price(&node, now).call(&()).await };
     fleet.spawn(index, call).join().await.expect("an answer").value
@@ -172,14 +182,6 @@ fn a_slow_run_that_began_before_a_refresh_does_not_undo_it() {
 
 #[test]
 fn refresh_and_forget_reach_the_shared_answer_while_the_inner_tool_has_a_variant() {
-    fn report(node: &Host, now: u32) -> Tool<(), u32, ToolError> {
-        let inner = price(node, 0);
-        let write = move |call: Call, (): ()| {
-            let inner = inner.clone();
-            async move { call.ask(&inner, &()).await.map(|_| now).map_err(ToolError::from) }
-        };
-        node.tool("report", 1, write).observed().key(&())
-    }
     for forgets in [false, true] {
         sim::fleet(1).seeds(1).run(async |fleet| {
             let agent = fleet.spawn(0, move |node: Host| async move {
@@ -256,6 +258,53 @@ fn forgetting_a_copy_does_not_retract_the_equal_answer_that_follows() {
         for _ in 0..2 {
             assert_eq!([call(&fleet, 2, 1).await, call(&fleet, 0, 9).await], [1, 1]);
             fleet.sleep(2 * MINUTE).await;
+        }
+    });
+}
+
+#[test]
+fn refresh_and_forget_reach_an_answer_from_when_the_inner_tool_had_a_variant() {
+    for (forgets, elsewhere) in [(false, 2), (true, 0), (true, 1)] {
+        sim::fleet(3).seeds(1).run(async |fleet| {
+            let copy = fleet.spawn(1, async |node: Host| {
+                let (report, mut origins) = (report(&node, 1), Vec::new());
+                for _ in 0..2 {
+                    let variant = price(&node, 0).sample(1);
+                    origins.push(report.call(&()).await.unwrap().origin);
+                    drop(variant);
+                    tokio::time::sleep(MINUTE / 2).await;
+                }
+                origins
+            });
+            fleet.sleep(MINUTE / 4).await;
+            fleet.spawn(elsewhere, move |node: Host| async move {
+                if forgets {
+                    report(&node, 2).forget(&()).await.unwrap();
+                } else {
+                    report(&node, 2).refresh(&()).await.unwrap();
+                }
+            });
+            assert_eq!(copy.join().await, [evalmesh::Origin::Computed; 2]);
+        });
+    }
+}
+
+#[test]
+fn a_forgotten_outer_answer_is_computed_again_in_its_place() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        fleet.spawn(1, async |node: Host| {
+            let _offered = report(&node, 1).offer().await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        let place = Place::Node(fleet.id(1));
+        for _ in 0..2 {
+            fleet.sleep(MINUTE / 4).await;
+            let agent = fleet.spawn(0, move |node: Host| async move {
+                let report = report(&node, 0).place(place);
+                assert_eq!(report.call(&()).await.unwrap().value, 1);
+                assert!(report.forget(&()).await.unwrap());
+            });
+            agent.join().await;
         }
     });
 }

@@ -66,6 +66,11 @@ impl Log {
 }
 
 impl Made {
+    /// The content of the file, if this tool or one below it has read it.
+    pub(super) fn any_file(&self) -> Option<&String> {
+        self.file.as_ref().or_else(|| self.inner.iter().flatten().find_map(Self::any_file))
+    }
+
     /// Whether all calls that it was made from have given an answer.
     pub(super) fn is_whole(&self) -> bool {
         self.inner.iter().all(|inner| inner.as_ref().is_some_and(Self::is_whole))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::graph::{Made, Run, Spec};
+use super::retraction::Retraction;
 
 /// A fault that keeps one node from the others for a time, or ends its runs.
 #[derive(Debug, Clone, Copy)]
@@ -42,11 +43,12 @@ pub(super) struct Judge<'a> {
     pub(super) graph: &'a [Spec],
     pub(super) runs: &'a [Run],
     pub(super) outages: &'a [Outage],
+    pub(super) retractions: &'a [Retraction],
 }
 
 impl Judge<'_> {
-    /// Panics unless an answer has today's versions and file, and is within all ages.
-    pub(super) fn check_fresh(&self, given: &Given, file: &str) {
+    /// Panics unless an answer has today's versions and file, and is not too old or retracted.
+    pub(super) fn check_fresh(&self, given: &Given, node: usize, file: &str) {
         assert!(given.made.is_whole() || !given.is_recorded, "a failure is cached: {given:?}");
         let mut pending = vec![&given.made];
         while let Some(made) = pending.pop() {
@@ -56,6 +58,11 @@ impl Judge<'_> {
             if let (Some(max_age), Some(number)) = (spec.max_age, made.run) {
                 let recorded = self.recorded_by(&self.runs[number]);
                 assert!(recorded + max_age >= given.began, "run {number} is too old: {given:?}");
+            }
+            if let Some(number) = made.run {
+                let forbids = |it: &&Retraction| it.forbids(made, self.runs[number].node, node);
+                let by = self.retractions.iter().find(forbids);
+                assert!(by.is_none(), "run {number} has outlived {by:?} on node {node}: {given:?}");
             }
             pending.extend(made.inner.iter().flatten());
         }
@@ -78,7 +85,8 @@ impl Judge<'_> {
             for first in self.runs[..number].iter().filter(|it| question(it) == question(second)) {
                 assert!(
                     self.excuse(first, second).is_some(),
-                    "paid twice without an excuse:\n{first:?}\n{second:?}\n{:?}\n{:?}",
+                    "paid twice without an excuse:\n{first:?}\n{second:?}\n{:?}\n{:?}\n{:?}",
+                    self.retractions,
                     self.outages,
                     self.graph
                 );
@@ -127,6 +135,8 @@ impl Judge<'_> {
             Some("a nested tool has read another file, or has another version")
         } else if spec.max_age.is_some_and(|max_age| ended + max_age <= second.began) {
             Some("the first is too old")
+        } else if self.retractions.iter().any(|it| it.excuses(&first.made, &second.made)) {
+            Some("a refresh or a retraction has asked for it")
         } else if outages.clone().any(lost_record) {
             Some("a crash has lost the first before it was on disk")
         } else if outages.any(were_apart) {

@@ -1,10 +1,11 @@
-//! Random graphs of tools with versions, ages, failures, timeouts and edits, under drawn faults.
-//! Every answer must be fresh, and each second payment must have an excuse.
+//! Random graphs of tools with versions, ages, failures, timeouts, edits and retractions, under
+//! drawn faults. Every answer must be fresh, and each second payment must have an excuse.
 //!
 //! `EVALMESH_SIM_SEEDS=5000 cargo test --release --test it sim_agents::generated` runs many seeds.
 
 mod graph;
 mod judge;
+mod retraction;
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tokio::time::sleep;
 
 use self::graph::{FILE, Log, Spec, millis, now};
 use self::judge::{Given, Judge, Outage};
+use self::retraction::Retraction;
 
 const NODES: usize = 3;
 const ROUNDS: usize = 3;
@@ -35,7 +37,8 @@ async fn play(fleet: &Fleet, has_daemons: bool) {
     let (mut rng, log, mut outages) = (Rng::new(fleet.seed()), Log::default(), Vec::new());
     let mut graph = graph::draw(&mut rng);
     let mut files = ["a"; NODES];
-    for _ in 0..ROUNDS {
+    let mut retractions = Vec::new();
+    for round in 0..ROUNDS {
         for (node, file) in files.iter().enumerate() {
             std::fs::write(fleet.workspace(node).join(FILE), file).expect("a workspace");
         }
@@ -50,19 +53,30 @@ async fn play(fleet: &Fleet, has_daemons: bool) {
         wait_for_runs(fleet, &log, &outages).await;
 
         let runs = log.runs().clone();
-        let judge = Judge { graph: &graph, runs: &runs, outages: &outages };
-        for (given, file) in given.iter().zip(files) {
+        let judge =
+            Judge { graph: &graph, runs: &runs, outages: &outages, retractions: &retractions };
+        for (node, given) in given.iter().enumerate() {
             for given in given {
-                judge.check_fresh(given, file);
+                judge.check_fresh(given, node, files[node]);
             }
         }
         judge.check_payments();
 
-        match rng.below(5) {
+        if round + 1 < ROUNDS && rng.happens(600) {
+            retractions.push(Retraction::draw(fleet, &graph, &log, &mut outages, &mut rng).await);
+        }
+        match rng.below(6) {
             0 => graph[rng.index(2)].version += 1,
             1 => graph.last_mut().expect("it has tools").version += 1,
             2 => files[rng.index(NODES)] = "b",
             3 => files = [["a", "b", "c"][rng.index(3)]; NODES],
+            4 => {
+                // Undoes all edits.
+                files = ["a"; NODES];
+                for spec in &mut graph {
+                    spec.version = 1;
+                }
+            }
             _ => {}
         }
     }
