@@ -13,6 +13,7 @@ use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::membership::Role;
 use crate::node::control::calls;
+use crate::node::fleet::machines::Standing;
 use crate::tools::Forget;
 
 /// How many different answers to one question are fetched in order to retract them.
@@ -88,6 +89,9 @@ async fn retract(node: &Host, what: Forget, question: Option<ContentId>) -> Resu
     let count = retracted.len();
     print_text(&format!("{count} answer{} retracted\n", if count == 1 { "" } else { "s" }))?;
     note_reach(node, retracted).await;
+    if matches!(what, Forget::Read(_)) {
+        note_reach_of_path(node).await?;
+    }
     match question {
         Some(id) if !was_found => check_nobody_holds(node, id).await,
         _ => Ok(()),
@@ -116,6 +120,27 @@ async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
     let message = format!("the answer is not retracted, because no holder can be reached: {who}");
     let hint = "run this again when `evalmesh peers` shows that machine as connected";
     Err(Failure::new(exit::NOT_HELD, message, hint))
+}
+
+/// Says what becomes of the answers that only other machines hold, which are not counted.
+async fn note_reach_of_path(node: &Host) -> Result<(), Failure> {
+    // Without a fleet, the call fails.
+    let Ok(Ok(machines)) = node.call(calls::machines()).await else { return Ok(()) };
+    let me = node.id().await?;
+    if machines.iter().all(|it| it.node == me) {
+        return Ok(());
+    }
+    let standing = machines.iter().find(|it| it.node == me).map(|it| it.standing);
+    // That call is as old as cutoffs.
+    if node.call_if_known(calls::clients()).await?.is_none() {
+        note!("evalmesh: this node is of an earlier release, and retracts only what it holds");
+    } else if matches!(standing, Some(Standing::Founder | Standing::Administrator)) {
+        note!("evalmesh: that holds in the whole fleet, also for answers that only others hold");
+    } else {
+        note!("evalmesh: other machines keep the answers that this one has not produced");
+        note!("hint: to retract those too, run this on an administrator");
+    }
+    Ok(())
 }
 
 /// Warns of retractions that other nodes do not obey. Older nodes cannot tell.

@@ -18,6 +18,9 @@ fn the_founder_withdraws_the_answer_of_another_and_a_colleague_is_told_that_it_c
     assert!(producer.home.ran(&["get", &id]).1.contains("retracted"));
     assert_eq!(producer.ok(&["forget", &id]).0, "0 answers retracted\n");
 
+    assert!(founder.ok(&["forget", "--path", "a"]).1.contains("holds in the whole fleet"));
+    assert!(colleague.ok(&["forget", "--path", "a"]).1.contains("other machines keep"));
+
     // The same answer is valid once it is computed again, also for the one who withdrew it.
     let again = producer.wasm(&["--entry", "queens", &guest("queens"), "6"]);
     assert_eq!(again, (id.clone(), "computed".to_owned()));
