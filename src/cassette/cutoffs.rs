@@ -10,43 +10,41 @@
 #![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes sign cutoffs"))]
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::provenance::is_path;
 use super::reader::Cassette;
 use crate::id::{ContentId, Digest};
 use crate::identity::Signer;
 use crate::message::Retraction;
-use crate::record::{Record, Root, RootKind, Trace};
+use crate::record::{Record, Trace};
 
 /// The records that a cutoff is about.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Group<'a> {
-    /// The results of the call with this first question, whatever they have read.
-    Call(ContentId),
-    /// The results of the same call as this trace that have read the same inputs.
-    SameInputs(&'a Trace),
-    /// Those that have looked at this path.
+    /// The results of the call with this first question that have this [`Trace::inputs_digest`].
+    Forgotten(ContentId, Digest),
+    /// The same results, after a later run for these inputs. Any member has a say over them.
+    Replaced(ContentId, Digest),
+    /// The records whose trace names this path.
     Path(&'a str),
-    /// Those that depend on the whole tree at this path.
-    Tree(&'a str),
 }
 
-impl<'a> Group<'a> {
-    /// The groups that together are `Selection::Read` of this path.
-    pub(crate) fn readers_of(path: &'a str) -> impl Iterator<Item = Self> {
-        let ancestors = path.match_indices('/').map(|(end, _)| &path[..end]);
-        ancestors.chain([""]).map(Self::Tree).chain([Self::Path(path)])
+impl Group<'_> {
+    /// What a result with this trace replaces.
+    pub(crate) fn replaced_by(trace: &Trace) -> Option<Self> {
+        Some(Self::Replaced(trace.call()?, trace.inputs_digest()?))
     }
 
     fn id(self) -> ContentId {
         let (prefix, encoded) = match self {
-            Self::Call(call) => (prefix_of(Some(call)), postcard::to_stdvec("call")),
-            Self::SameInputs(trace) => {
-                let inputs: Vec<_> = trace.inputs().collect();
-                (prefix_of(trace.call()), postcard::to_stdvec(&("inputs", inputs)))
+            Self::Forgotten(call, inputs) => {
+                (prefix_of(call), postcard::to_stdvec(&("forgotten", inputs)))
+            }
+            Self::Replaced(call, inputs) => {
+                (prefix_of(call), postcard::to_stdvec(&("replaced", inputs)))
             }
             Self::Path(path) => (PATHS, postcard::to_stdvec(&("path", path))),
-            Self::Tree(path) => (PATHS, postcard::to_stdvec(&("tree", path))),
         };
         let hash = Digest::of(&encoded.expect("plain values encode into memory"));
         with_prefix(prefix, *hash.as_bytes())
@@ -72,7 +70,7 @@ impl Cassette {
         let mut times = BTreeMap::new();
         for (group, until) in groups {
             // An administrator's new answer counts no more than anybody's.
-            let of_anybody = is_administrator && !matches!(group, Group::SameInputs(_));
+            let of_anybody = is_administrator && !matches!(group, Group::Replaced(..));
             let latest = times.entry((group.id(), of_anybody)).or_insert(until);
             *latest = until.max(*latest);
         }
@@ -82,22 +80,39 @@ impl Cassette {
         times.into_iter().map(sign).collect()
     }
 
-    /// Whether a cutoff covers this record. Its signer has the same say as over a single answer.
+    /// Whether a cutoff covers this record.
     pub(super) fn is_cut_off(&self, record: &Record) -> bool {
         self.cutoffs(record.trace.as_ref()).iter().any(|Cutoff { retraction, is_replacement }| {
-            let has_say = retraction.by == self.inner.ledger.node()
-                || retraction.concerns(record.producer)
-                || (*is_replacement && self.outdates(retraction, &record.class, record.label()));
-            has_say && record.observed_at <= retraction.until
+            let covers_others = if *is_replacement {
+                self.follows(retraction, record.label())
+            } else {
+                retraction.by == self.inner.ledger.node()
+            };
+            (covers_others || retraction.concerns(record.producer))
+                && record.observed_at <= retraction.until
         })
     }
 
-    /// The earliest time from `now` on at which no node takes a record with this trace as cut off.
-    pub(crate) fn after_cutoffs(&self, trace: Option<&Trace>, now: u64) -> u64 {
-        self.cutoffs(trace)
-            .iter()
-            .map(|it| it.retraction.until.saturating_add(1))
-            .fold(now, u64::max)
+    /// The date for this node's record of a run that ends `now`, as far as cutoffs decide it.
+    ///
+    /// A cutoff from during the run must cover the record, since the run may have seen the world as
+    /// it was before. One from a clock that is ahead must not.
+    pub(crate) fn date_among_cutoffs(
+        &self,
+        trace: Option<&Trace>,
+        took: Duration,
+        now: u64,
+    ) -> u64 {
+        let has_say = |it: &Cutoff| {
+            it.retraction.concerns(self.inner.ledger.node())
+                || (it.is_replacement && self.follows(&it.retraction, self.own_label()))
+        };
+        let times = self.cutoffs(trace).into_iter().filter(has_say).map(|it| it.retraction.until);
+        match times.max() {
+            Some(until) if until >= now => until.saturating_add(1),
+            Some(until) if Duration::from_micros(now - until) < took => until,
+            _ => now,
+        }
     }
 
     /// The cutoffs of all groups that a record with this trace is in. Reads no disk.
@@ -111,19 +126,17 @@ impl Cassette {
             set.between([0, 0xff].map(|byte| with_prefix(prefix, [byte; 32]))).next().is_some()
         };
         let mut groups = Vec::new();
-        if let Some(call) = trace.call().filter(|call| has_any(prefix_of(Some(*call)))) {
-            groups.extend([Group::Call(call), Group::SameInputs(trace)]);
+        if let Some(call) = trace.call().filter(|call| has_any(prefix_of(*call)))
+            && let Some(inputs) = trace.inputs_digest()
+        {
+            groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
         }
         if has_any(PATHS) {
-            for Root { kind, name, .. } in trace.roots.iter().filter(|root| is_path(root.kind)) {
-                groups.push(Group::Path(name));
-                if *kind == RootKind::Tree {
-                    groups.push(Group::Tree(name));
-                }
-            }
+            let paths = trace.roots.iter().filter(|root| is_path(root.kind));
+            groups.extend(paths.map(|root| Group::Path(&root.name)));
         }
         let of_group = |group: Group<'_>| {
-            let is_replacement = matches!(group, Group::SameInputs(_));
+            let is_replacement = matches!(group, Group::Replaced(..));
             set.of_question(group.id()).map(move |it| Cutoff { retraction: *it, is_replacement })
         };
         groups.into_iter().flat_map(of_group).collect()
@@ -131,9 +144,8 @@ impl Cassette {
 }
 
 /// How the ids of all groups of a call begin.
-fn prefix_of(call: Option<ContentId>) -> [u8; 16] {
-    let call = call.map_or([0; 32], |call| *call.as_bytes());
-    std::array::from_fn(|index| !call[index])
+fn prefix_of(call: ContentId) -> [u8; 16] {
+    std::array::from_fn(|index| !call.as_bytes()[index])
 }
 
 fn with_prefix(prefix: [u8; 16], mut id: [u8; 32]) -> ContentId {

@@ -152,7 +152,7 @@ impl Cassette {
     /// Turns the present time in the metadata of a new record into its [`Self::observed_at`].
     pub(crate) fn date(&self, metadata: &mut Observation, facts: &mut Facts) {
         let now = metadata.observed_at;
-        let earliest = self.after_cutoffs(metadata.trace.as_ref(), now);
+        let earliest = self.date_among_cutoffs(metadata.trace.as_ref(), facts.duration, now);
         metadata.observed_at = self.observed_at(metadata.request, &metadata.class, earliest);
         facts.note_postdating(now, metadata.observed_at);
     }

@@ -39,15 +39,12 @@ impl Cassette {
 
     /// Whether a retraction also covers the earlier answers of others. An observation has replaced
     /// them, and they must not come back. A node that would not have used it keeps them.
-    pub(super) fn outdates(
-        &self,
-        retraction: &Retraction,
-        class: &Class,
-        label: Option<Label>,
-    ) -> bool {
-        if *class != Class::Observed {
-            return false;
-        }
+    fn outdates(&self, retraction: &Retraction, class: &Class, label: Option<Label>) -> bool {
+        *class == Class::Observed && self.follows(retraction, label)
+    }
+
+    /// Whether the signer's new answer takes the place of a record with this label here.
+    pub(super) fn follows(&self, retraction: &Retraction, label: Option<Label>) -> bool {
         let members = self.trust().map(|trust| trust.members);
         let signers_label = members.as_ref().and_then(|it| it.label(retraction.by));
         // Nodes with the record's label would not have used it, and may ask this node.
@@ -56,6 +53,26 @@ impl Cassette {
         }
         let accepts = |it: &Accept| it.allows(retraction.by) || it.lists_label(signers_label);
         retraction.by == self.inner.ledger.node() || self.inner.accept.get().is_none_or(accepts)
+    }
+
+    /// The earliest time of an observation that is not replaced for a caller with this `accept`.
+    ///
+    /// A labelled record stays valid for those who want its label, so other callers must skip it.
+    pub(crate) fn first_current_time(&self, id: ContentId, accept: &Accept) -> u64 {
+        if !self.inner.retractions.any(id, |_| true) {
+            return 0;
+        }
+        let Some(trust) = self.trust().filter(|it| !it.members.labels_in_force().is_empty()) else {
+            return 0;
+        };
+        let replaces = |it: &&Retraction| {
+            it.answer == Retraction::NO_ANSWER
+                && trust.members.is_source(trust.me, accept, it.by)
+                && self.follows(it, self.own_label())
+        };
+        let set = self.inner.retractions.read();
+        let relevant = set.of_question(id).filter(replaces);
+        relevant.map(|it| it.until.saturating_add(1)).max().unwrap_or(0)
     }
 
     /// Sets the node's own `accept`, once.

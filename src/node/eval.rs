@@ -117,6 +117,7 @@ impl Node {
         timeout: Option<Duration>,
     ) -> Result<Answer, EvalError> {
         let traced = Traced::begin(Operation::Ask(id, None));
+        let terms = self.without_replaced(id, &accept, terms);
         let miss = match self.look_up(id, &accept, terms).await {
             Ok(Err(miss)) => miss,
             Ok(Ok(answer)) => return ended(traced, Ok(answer)),
@@ -195,6 +196,7 @@ impl Node {
         terms: Terms,
     ) -> Result<Answer, EvalError> {
         let accept = resolved.request.options.accept.clone().unwrap_or_default();
+        let terms = self.without_replaced(id, &accept, terms);
         let mut miss = NotHeld::NeverSeen;
         if resolved.request.accepts_recorded() {
             match self.look_up(id, &accept, terms).await? {
@@ -239,6 +241,12 @@ impl Node {
             parent.map(|outer| self.inner.waits.add_edge(outer, id, max_depth)).transpose()?;
         let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
         self.ask_loop(CallerQuestion { is_nested: parent.is_some(), ..question }, terms, miss).await
+    }
+
+    /// Tightens the terms, so that they exclude labelled observations that were replaced.
+    fn without_replaced(&self, id: ContentId, accept: &Accept, terms: Terms) -> Terms {
+        let not_before = terms.not_before.max(self.cassette().first_current_time(id, accept));
+        Terms { not_before, ..terms }
     }
 
     /// A program or input that the request gives by digest and that this node cannot read. Probes

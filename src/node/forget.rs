@@ -8,8 +8,8 @@
 //!
 //! Tools (cached functions that read files) need care. The record under the id of a tool call only
 //! lists which files the tool reads. Each actual result has its own id, which also covers the
-//! contents of these files. So one call can have many results, and forgetting the call retracts
-//! them all. Those that this node does not hold are reached by a *cutoff*; see `cassette::cutoffs`.
+//! contents of these files. So one call can have many results, and forgetting its id retracts all
+//! that this node holds. Others are reached by a *cutoff*; see `cassette::cutoffs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,7 +26,7 @@ use crate::error::EvalError;
 use crate::fabric::{ExtendedInput, Input};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Retraction, StoredRetractions};
-use crate::record::Record;
+use crate::record::{Record, Trace};
 use crate::request::{Class, Name};
 
 /// Retractions that are written together.
@@ -43,6 +43,17 @@ pub enum Forget {
     AnswerAndDependants(ContentId),
     /// All answers for which a tool looked at this path. See [`Forget::path`].
     Read(String),
+}
+
+/// Some results of a tool's call, under whichever keys they are.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CallResults {
+    /// The first question of the call.
+    pub(crate) call: ContentId,
+    /// Each is a [`Trace::inputs_digest`].
+    pub(crate) inputs: BTreeSet<Digest>,
+    /// Whether a refresh has replaced them, without being recorded.
+    pub(crate) are_replaced: bool,
 }
 
 /// An answer: the id of its question, and its own digest.
@@ -118,12 +129,16 @@ struct Replacement {
 }
 
 impl Replacement {
-    /// For the latest answer of `me` to `id`. `None` unless that is a result with dependencies.
+    /// For the latest answer of `me` to `id`. `None` if it needs no cutoff.
     fn find(cassette: &Cassette, me: NodeId, id: ContentId) -> Result<Option<Self>, CassetteError> {
         let own = cassette.records_of(id)?.into_iter().filter(|it| it.producer == me);
         let Some(new) = own.max_by_key(|it| it.observed_at) else { return Ok(None) };
         let Some(trace) = &new.trace else { return Ok(None) };
-        let Some(call) = trace.call().filter(|call| *call != id) else { return Ok(None) };
+        let Some(call) = trace.call() else { return Ok(None) };
+        if call == id {
+            // It has no other keys, and observations of one question replace each other by its id.
+            return Ok((new.class != Class::Observed).then_some(Self { new, old: Vec::new() }));
+        }
         let is_replaced = |old: &Record| {
             old.request != id
                 && old.trace.as_ref().is_some_and(|it| !it.contradicts(trace))
@@ -138,7 +153,8 @@ impl Replacement {
     /// What to cut off. A tool that is not deterministic may have read other inputs before.
     fn groups(&self) -> impl Iterator<Item = (Group<'_>, u64)> {
         let traces = self.old.iter().chain([&self.new]).filter_map(|it| it.trace.as_ref());
-        traces.map(|trace| (Group::SameInputs(trace), self.new.observed_at.saturating_sub(1)))
+        let until = self.new.observed_at.saturating_sub(1);
+        traces.filter_map(Group::replaced_by).map(move |group| (group, until))
     }
 
     /// Those that a cutoff misses, since their producer's clock was ahead.
@@ -161,7 +177,7 @@ impl Node {
         {
             let now = self.unix_micros();
             self.issue_retractions(move |node| {
-                let groups = Group::readers_of(&path).map(|group| (group, now));
+                let groups = [(Group::Path(&path), now)];
                 Ok(node.cassette().sign_cutoffs(&node.inner.identity, groups))
             })
             .await?;
@@ -169,29 +185,58 @@ impl Node {
         Ok(ids)
     }
 
-    /// Retracts all results of a tool's call, wherever they are, on the terms of [`Self::forget`].
+    /// Retracts results of a tool's call, wherever they are, on the terms of [`Self::forget`].
     /// Returns the questions of those that this node holds.
-    pub(crate) async fn forget_call(&self, call: ContentId) -> Result<Vec<ContentId>, EvalError> {
-        let now = self.unix_micros();
+    pub(crate) async fn forget_results(
+        &self,
+        CallResults { call, inputs, are_replaced }: CallResults,
+    ) -> Result<Vec<ContentId>, EvalError> {
+        let (cassette, wanted) = (self.cassette().clone(), inputs.clone());
+        let find = move || {
+            let mut held = tool_results(&cassette, call).map_err(ledger_error)?;
+            held.retain(|record| {
+                let inputs = record.trace.as_ref().and_then(Trace::inputs_digest);
+                inputs.is_some_and(|it| wanted.contains(&it))
+            });
+            let is_valid = |it: &&Record| {
+                !cassette.is_retracted(it.request, it.answer()) && !cassette.is_withdrawn(it)
+            };
+            Ok((held.iter().filter(is_valid).map(answer_key).collect(), held))
+        };
+        let (valid, mut held) = self.run_blocking(find).await?;
         // These are named, for older nodes and because their dates may be in the future.
-        let held = self.select(Selection::Of(call), usize::MAX).await?;
-        let ids =
-            self.retract_all(held.iter().map(answer_key).collect(), self.is_in_fleet()).await?;
+        let ids = self.retract_all(valid, self.is_in_fleet()).await?;
         if !self.is_in_fleet() {
             return Ok(ids);
         }
-        self.issue_retractions(move |node| {
-            // What its own observations have replaced must not come back, whoever has made it.
-            let mut own = tool_results(node.cassette(), call)?;
-            own.retain(|it| it.producer == node.id() && it.class == Class::Observed);
-            let replaced = own
-                .iter()
-                .filter_map(|it| Some((Group::SameInputs(it.trace.as_ref()?), it.observed_at)));
-            let groups = replaced.chain([(Group::Call(call), now)]);
+        // What its own observations have replaced must not come back, whoever has made it.
+        held.retain(|it| are_replaced || (it.producer == self.id() && it.class == Class::Observed));
+        let replaced =
+            |it: &Record| Some((Group::replaced_by(it.trace.as_ref()?)?, it.observed_at));
+        let mut groups: Vec<_> = held.iter().filter_map(replaced).collect();
+        let now = self.unix_micros();
+        for digest in inputs {
+            groups.push((Group::Forgotten(call, digest), now));
+            if are_replaced {
+                groups.push((Group::Replaced(call, digest), now));
+            }
+        }
+        self.issue_retractions(|node| {
             Ok(node.cassette().sign_cutoffs(&node.inner.identity, groups))
         })
         .await?;
         Ok(ids)
+    }
+
+    /// Withdraws the observations of a question before this node's latest one, and no other keys.
+    pub(crate) async fn withdraw_expired(&self, id: ContentId) -> Result<(), EvalError> {
+        if !self.is_in_fleet() {
+            return Ok(());
+        }
+        self.issue_retractions(move |node| {
+            Ok(Vec::from_iter(node.cassette().sign_replacement(&node.inner.identity, id)?))
+        })
+        .await
     }
 
     /// Like [`Self::forget`], for a value that is routinely replaced by a newer one. Only connected

@@ -25,7 +25,7 @@ mod driver;
 mod eval;
 mod evaluators;
 pub(crate) mod fleet;
-mod forget;
+pub(crate) mod forget;
 #[cfg(feature = "gpu")]
 mod gpu;
 mod inputs;

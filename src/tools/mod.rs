@@ -465,8 +465,8 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         self.for_one_call(Policy::Replay).call(arguments).await
     }
 
-    /// Retracts the answers for these arguments, whatever they have read, so that the next call
-    /// runs the tool. Returns whether there was one.
+    /// Retracts the answers for these arguments and the current files, so that the next call runs
+    /// the tool. Returns whether there was one.
     pub async fn forget(&self, arguments: &A) -> Result<bool, EvalError> {
         self.forget_encoded(Encoded::new(arguments)?).await
     }

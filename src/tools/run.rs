@@ -28,7 +28,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::task::AbortHandle;
 use tracing::{Instrument, Span};
 
-pub(super) use self::record::record;
+pub(super) use self::record::{provenance, record};
 use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
 use super::function::Function;

@@ -28,6 +28,7 @@ use crate::message::{Subject, Topic};
 use crate::node::activity::ActivityCall;
 use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
 use crate::node::fleet::machines::Machine;
+use crate::node::forget::CallResults;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{Items, StreamCall, StreamResponse};
 use crate::node::trust::{OwnLabels, Producer, TrustCall, TrustResponse};
@@ -175,8 +176,12 @@ pub(crate) fn forget(what: Forget) -> Typed<Vec<ContentId>> {
     typed!(Call::Forget(what), Response::Forgotten(ids) => ids)
 }
 
-pub(crate) fn forget_results(call: ContentId) -> Typed<Vec<ContentId>> {
-    typed!(Call::ForgetResults(call), Response::Forgotten(ids) => ids)
+pub(crate) fn withdraw_expired(id: ContentId) -> Typed<()> {
+    typed!(Call::WithdrawExpired(id), Response::Done => ())
+}
+
+pub(crate) fn forget_results(which: CallResults) -> Typed<Vec<ContentId>> {
+    typed!(Call::ForgetResults(which), Response::Forgotten(ids) => ids)
 }
 
 pub(crate) fn retracted_here_only(ids: Vec<ContentId>) -> Typed<Vec<ContentId>> {

@@ -154,7 +154,8 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         }
         Call::Explain(id) => Response::Explained(Box::new(node.explain(id).await?)),
         Call::Forget(what) => Response::Forgotten(node.forget(what).await?),
-        Call::ForgetResults(call) => Response::Forgotten(node.forget_call(call).await?),
+        Call::ForgetResults(which) => Response::Forgotten(node.forget_results(which).await?),
+        Call::WithdrawExpired(id) => node.withdraw_expired(id).await.map(|()| Response::Done)?,
         Call::Select(selection, limit) => Response::Records(node.select(selection, limit).await?),
         Call::RetractedHereOnly(ids) => Response::Forgotten(node.retracted_here_only(ids).await?),
         Call::Copies => Response::Copies(node.copies().await?),

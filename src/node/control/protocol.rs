@@ -38,6 +38,7 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_PAYLOAD;
 use crate::membership::Role;
 use crate::node::fleet::calls::{FleetCall, FleetResponse};
+use crate::node::forget::CallResults;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{StreamCall, StreamResponse};
 use crate::node::trust::{TrustCall, TrustResponse};
@@ -136,8 +137,10 @@ pub(crate) enum Call {
     Delay(ContentId, Option<Accept>),
     /// The class of the best GPU at a place. Without an `Accept`, the node's own holds.
     DeviceClass(Place, Option<Accept>),
-    /// Retracts all results of the tool call with this first question.
-    ForgetResults(ContentId),
+    /// Retracts results of a tool's call.
+    ForgetResults(CallResults),
+    /// As `WithdrawReplaced`, but only the earlier observations of that very question.
+    WithdrawExpired(ContentId),
 }
 
 impl Call {
@@ -156,6 +159,7 @@ impl Call {
             | Self::GetOnTerms(..)
             | Self::WithdrawReplaced(_)
             | Self::ForgetResults(_)
+            | Self::WithdrawExpired(_)
             | Self::Trust(_)
             | Self::Delay(..)
             | Self::DeviceClass(..) => 14,

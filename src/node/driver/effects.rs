@@ -396,7 +396,8 @@ impl Effects for NodeEffects {
         let (recorder, producer) = (self.recorder(), self.signer.node());
         let (len, now) = (evaluated.reply.len(), self.node.unix_micros());
         // For a reproducible class this reads no disk.
-        let earliest = self.node.cassette().after_cutoffs(evaluated.trace.as_ref(), now);
+        let took = evaluated.reply.facts.duration;
+        let earliest = self.node.cassette().date_among_cutoffs(evaluated.trace.as_ref(), took, now);
         let observed_at = self.node.cassette().observed_at(id, &resolved.request.class, earliest);
         self.write_or_drop(len, move || {
             let metadata = Observation::of(id, &resolved, &evaluated, observed_at);

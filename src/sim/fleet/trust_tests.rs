@@ -319,6 +319,36 @@ fn the_inner_answers_of_a_tool_are_checked_with_its_label() {
 }
 
 #[test]
+fn a_labelled_answer_outlives_a_refresh_only_for_those_who_want_its_label() {
+    fn price(host: &Host, gives: u32) -> Tool<(), u32, ToolError> {
+        host.tool("price", 1, move |_: Call, (): ()| async move { Ok(gives) }).observed().key(&())
+    }
+    fleet(NODES).seeds(2).run(async |fleet| {
+        let play = Play::new(&fleet, None);
+        let call = async |node, accept: &'static str, gives| {
+            fleet.sleep(Duration::from_secs(20)).await;
+            let call = async move |host: Host| {
+                price(&host, gives).accept(accept.parse().unwrap()).call(&()).await
+            };
+            play.on(node, call).await.unwrap().value
+        };
+        play.give_labels().await;
+        assert_eq!([call(RUNNER, "members", 1).await, call(KEEPER, "members", 9).await], [1, 1]);
+        fleet.partition(&[KEEPER], &[ROGUE, RUNNER, LATE_RUNNER]);
+        play.on(ROGUE, async |host| price(&host, 2).refresh(&()).await).await.unwrap();
+        assert_eq!(call(RUNNER, "members", 9).await, 1);
+        fleet.crash(ROGUE);
+        fleet.crash(RUNNER);
+        fleet.restart(ROGUE);
+        fleet.heal();
+        assert_eq!(call(KEEPER, "members", 9).await, 2);
+        fleet.crash(ROGUE);
+        assert_eq!(call(KEEPER, "label:ci", 9).await, 1);
+        assert_eq!(call(LATE_RUNNER, "members", 9).await, 1);
+    });
+}
+
+#[test]
 fn the_checks_find_planted_bugs() {
     for (bug, found) in [
         (Planted::RogueGetsTheLabel, "uses an unlabelled answer"),

@@ -3,36 +3,75 @@
 //! Those that a lookup finds are retracted by name, which all releases understand. The node reaches
 //! the others by their traces; see `cassette::cutoffs`.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
 use super::Asked;
+use crate::cassette::Selection;
 use crate::error::EvalError;
+use crate::id::Digest;
+use crate::memo::dependency::Dependency;
 use crate::node::control::calls;
+use crate::node::forget::CallResults;
+use crate::record::{Root, RootKind, Trace};
 use crate::reply::Reply;
 use crate::request::Class;
 use crate::tools::question::{MAX_CHAIN_LEN, Question};
-use crate::tools::run::{OLDER_NODE, warn_of_older_answer};
+use crate::tools::run::{OLDER_NODE, provenance, warn_of_older_answer};
 use crate::tools::{Forget, Tool};
 
 impl<A: Serialize, T, E> Tool<A, T, E> {
-    /// Retracts all results of a call. Returns whether this node has found any.
+    /// Retracts the results of a call for its inputs as they are now. Returns whether this node has
+    /// found any.
     pub(in crate::tools) async fn forget_results(&self, asked: &Asked) -> Result<bool, EvalError> {
         let mut has_retracted = false;
+        let mut inputs = BTreeSet::new();
+        let mut last = asked.first.clone();
         // Retracting one answer may uncover an older one, on this node or another. The limit on the
         // length of a chain only serves to bound the loop.
         for _ in 0..MAX_CHAIN_LEN {
-            let (_, Ok(hit)) = self.find(asked).await? else { break };
-            self.host.until_recorded(&hit.answer).await?;
+            let (question, found) = self.find(asked).await?;
+            last = question;
+            let Ok(hit) = found else { break };
+            let record = self.host.record_or_successor(&hit.answer).await?;
+            inputs.extend(record.and_then(|it| it.trace?.inputs_digest()));
             if self.host.forget(Forget::Answer(hit.question.id)).await?.is_empty() {
                 break;
             }
             has_retracted = true;
         }
-        match self.host.call_if_known(calls::forget_results(asked.first.id)).await? {
+        inputs.extend(self.current_inputs(&last).await?);
+        // A client that cannot commit the result of a refresh forgets with that policy.
+        let plan = self.host.plan_if(false);
+        let are_replaced = plan.records && !plan.reads_cache;
+        let results = CallResults { call: asked.first.id, inputs, are_replaced };
+        match self.host.call_if_known(calls::forget_results(results)).await? {
             Some(others) => has_retracted |= !others.is_empty(),
             None => self.checked_identity()?.warn_once(OLDER_NODE),
         }
         Ok(has_retracted)
+    }
+
+    /// The digests of the sets of inputs that are known to be current: that of `last`, which ends
+    /// the call's chain, and those of the node's other results.
+    async fn current_inputs(&self, last: &Question) -> Result<Vec<Digest>, EvalError> {
+        let dependency = |root: &Root| Dependency { kind: root.kind, name: root.name.clone() };
+        let mut state = last.fingerprints.as_ref().clone();
+        let (of_key, _) = provenance(last, state.clone());
+        let held = self.host.select(Selection::Of(last.first)).await?;
+        let mut traces: Vec<_> = held.into_iter().filter_map(|it| it.trace).collect();
+        traces.retain(|it| !it.contradicts(&of_key));
+
+        // Asking a client for a further variable would make it repeat its call.
+        let is_file = |it: &&Root| !matches!(it.kind, RootKind::External | RootKind::Tree);
+        let files = traces.iter().flat_map(Trace::inputs).filter(is_file).map(dependency);
+        let unknown: BTreeSet<_> = files.filter(|it| !state.contains_key(it)).collect();
+        state.extend(self.current_fingerprints(Vec::from_iter(unknown)).await?);
+
+        let is_current = |root: &Root| state.get(&dependency(root)) == Some(&root.fingerprint);
+        traces.retain(|it| it.inputs().all(is_current));
+        Ok(traces.iter().chain([&of_key]).filter_map(Trace::inputs_digest).collect())
     }
 
     /// A failure is only a warning, since the caller must get a reply that may have cost money.
@@ -57,7 +96,6 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<(), EvalError> {
         let Some(recorded) = recorded else {
             if reply.status.is_ok() {
-                // No trace says which inputs the reply was for.
                 self.forget_results(asked).await?;
             }
             return Ok(());

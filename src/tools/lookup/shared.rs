@@ -14,6 +14,7 @@ use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::Dependency;
 use crate::memo::{Claim, Lookup};
+use crate::node::control::calls;
 use crate::request::{AnswerFrom, Class, Terms};
 use crate::tools::Tool;
 use crate::tools::question::{Answered, MAX_CHAIN_LEN, Question};
@@ -74,8 +75,14 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             };
             match turn {
                 Turn::Ours(claim) => {
-                    if let Some((reply, question)) = run().with_claim(claim).await? {
-                        return Ok((reply, Origin::Computed, question));
+                    if let Some((reply, recorded)) = run().with_claim(claim).await? {
+                        let has_age = self.is_paid() && self.host.age_limit().is_some();
+                        if is_unusable && has_age && recorded.is_some() {
+                            // If this fails, connected members still follow.
+                            let withdraw = self.host.call(calls::withdraw_expired(question.id));
+                            drop(Box::pin(withdraw).await);
+                        }
+                        return Ok((reply, Origin::Computed, recorded));
                     }
                     in_vain += 1;
                 }

@@ -3,7 +3,6 @@
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::evaluator::Evaluated;
-use crate::id::Digest;
 use crate::limits::MAX_RECORD;
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::record::{LOCAL_EVALUATOR, Root, RootKind, Trace, Upstream};
@@ -52,11 +51,15 @@ pub(in crate::tools) async fn record(
 /// Converts dependencies to the provenance stored in a record: answers of other tools become
 /// [`Upstream`] entries, and the rest form the [`Trace`]. It is not part of the key. It serves, for
 /// example, to explain a miss and to find the answers that depend on a file.
-fn provenance(question: &Question, all_deps: Fingerprints) -> (Trace, Vec<Upstream>) {
+pub(in crate::tools) fn provenance(
+    question: &Question,
+    all_deps: Fingerprints,
+) -> (Trace, Vec<Upstream>) {
     // The first root identifies the call itself; the others are its dependencies.
     let (mut roots, mut upstream) = (vec![question.root()], Vec::new());
     // A record has at most `MAX_RECORD` bytes. Leave half for its other fields.
-    let (mut bytes_left, mut all_fit) = (MAX_RECORD / 2, true);
+    let mut bytes_left = MAX_RECORD / 2;
+    let mut omitted = Vec::new();
     for (Dependency { kind, name }, fingerprint) in all_deps {
         // A dependency on another tool's reply is named by the id of that tool's question.
         if kind == RootKind::Reply
@@ -70,13 +73,13 @@ fn provenance(question: &Question, all_deps: Fingerprints) -> (Trace, Vec<Upstre
                 bytes_left = rest;
                 roots.push(Root { kind, name, fingerprint });
             }
-            None => all_fit = false,
+            None => omitted.push(Root { kind, name, fingerprint }),
         }
     }
-    if !all_fit {
-        // A root for the whole workspace, with a dummy fingerprint, stands for the omitted ones.
-        let (name, fingerprint) = (String::new(), Digest::of(b""));
-        roots.push(Root { kind: RootKind::Tree, name, fingerprint });
+    if !omitted.is_empty() {
+        // A root for the whole workspace stands for the omitted ones.
+        let fingerprint = Root::digest_of_inputs(&omitted);
+        roots.push(Root { kind: RootKind::Tree, name: String::new(), fingerprint });
     }
     (Trace { roots }, upstream)
 }

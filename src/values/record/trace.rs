@@ -67,6 +67,25 @@ pub struct Root {
     pub fingerprint: Digest,
 }
 
+impl Root {
+    /// A hash of those roots that are [inputs](Trace::inputs).
+    pub(crate) fn digest_of_inputs(roots: &[Self]) -> Digest {
+        let inputs: Vec<_> = roots.iter().filter(|root| root.is_input()).collect();
+        Digest::of(&postcard::to_stdvec(&inputs).expect("plain values encode into memory"))
+    }
+
+    fn is_input(&self) -> bool {
+        let name = &self.name;
+        match self.kind {
+            RootKind::Question => false,
+            RootKind::External => {
+                name != NESTED && name != RESULT_ENCODING && !name.starts_with(NESTED_TOOL)
+            }
+            _ => true,
+        }
+    }
+}
+
 /// Everything that an evaluation read in the workspace.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Trace {
@@ -83,18 +102,26 @@ impl Trace {
 
     /// The roots that describe the surroundings, and not the call, its inner tools or its result.
     pub(crate) fn inputs(&self) -> impl Iterator<Item = &Root> {
-        self.roots.iter().filter(|Root { kind, name, .. }| match kind {
-            RootKind::Question => false,
-            RootKind::External => {
-                name != NESTED && name != RESULT_ENCODING && !name.starts_with(NESTED_TOOL)
-            }
-            _ => true,
-        })
+        self.roots.iter().filter(|root| root.is_input())
     }
 
-    /// Whether both have read some input, and found it different.
+    /// A hash of the inputs. `None` if some were omitted without a hash, as by version 0.1.0.
+    pub(crate) fn inputs_digest(&self) -> Option<Digest> {
+        let is_unknown = self.omitted().is_some_and(|it| it.fingerprint == Digest::of(b""));
+        (!is_unknown).then(|| Root::digest_of_inputs(&self.roots))
+    }
+
+    /// The root that stands for those that did not fit.
+    fn omitted(&self) -> Option<&Root> {
+        self.roots.iter().find(|root| root.kind == RootKind::Tree)
+    }
+
+    /// Whether both may have read some input, and found it different.
     #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes refresh answers"))]
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
+        if self.omitted() != other.omitted() {
+            return true;
+        }
         let seen: BTreeMap<_, _> =
             self.inputs().map(|it| ((it.kind, &it.name), it.fingerprint)).collect();
         other

@@ -308,3 +308,22 @@ fn a_forgotten_outer_answer_is_computed_again_in_its_place() {
         }
     });
 }
+
+#[test]
+fn a_replacement_by_age_reaches_a_member_that_was_off() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        assert_eq!([call(&fleet, 1, 1).await, call(&fleet, 2, 9).await], [1, 1]);
+        fleet.sleep(2 * MINUTE).await;
+        fleet.crash(2);
+        let replace = async |node: Host| price(&node, 2).max_age(MINUTE).call(&()).await;
+        fleet.spawn(1, replace).join().await.unwrap();
+        fleet.sleep(MINUTE).await;
+        fleet.crash(1);
+        for index in [1, 2] {
+            fleet.sleep(MINUTE).await;
+            fleet.restart(index);
+        }
+        fleet.sleep(MINUTE).await;
+        assert_eq!(call(&fleet, 2, 9).await, 2);
+    });
+}

@@ -27,6 +27,7 @@ const ADDED: &[(&str, u8)] = &[
     ("Call::GetOnTerms", 14),
     ("Call::WithdrawReplaced", 14),
     ("Call::ForgetResults", 14),
+    ("Call::WithdrawExpired", 14),
     ("Call::Trust", 14),
     ("Response::Trust", 14),
     ("Call::Delay", 14),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use evalmesh::Host;
 use evalmesh::sim::{Fleet, Rng};
 
-use super::graph::{self, Log, Made, Spec, now};
+use super::graph::{self, FILE, Log, Made, Spec, now};
 use super::judge::Outage;
 use super::{NODES, wait_for_runs};
 
@@ -30,8 +30,9 @@ enum Reach {
     Nothing,
     /// The answers for this content of the file, if the tools read it.
     Inputs(Option<String>),
-    /// All answers of the call, as far as this node has a say.
-    Call(usize),
+    /// Those for the file as this node has it, as far as it has a say. If another node was away,
+    /// it may not have known what they read.
+    Current { node: usize, file: String, is_certain: bool },
 }
 
 impl Retraction {
@@ -52,18 +53,20 @@ impl Retraction {
         }
         let (from, first_run) = (now(), log.runs().len());
         let (specs, shared_log) = (graph.to_vec(), log.clone());
+        let file = std::fs::read_to_string(fleet.workspace(node).join(FILE)).expect("a file");
         let agent = fleet.spawn(node, move |host: Host| {
+            let current = Reach::Current { node, file: file.clone(), is_certain: away.is_none() };
             let tools = graph::define(&host, node, &specs, &shared_log);
             async move {
                 let _variants: Option<Vec<_>> =
                     is_ambiguous.then(|| tools.iter().map(|tool| tool.sample(1)).collect());
                 if forgets {
                     tools[tool].forget(&PROMPT).await.expect("a node");
-                    return Reach::Call(node);
+                    return current;
                 }
                 match tools[tool].refresh(&PROMPT).await {
                     Ok(new) if new.id.is_some() => Reach::Inputs(new.value.any_file().cloned()),
-                    Ok(_) => Reach::Call(node),
+                    Ok(_) => current,
                     Err(_) => Reach::Nothing,
                 }
             }
@@ -82,7 +85,9 @@ impl Retraction {
     /// Whether `caller` must not get this result of `producer` any more.
     pub(super) fn forbids(&self, made: &Made, producer: usize, caller: usize) -> bool {
         let has_say = match self.reach {
-            Reach::Call(node) => [ADMINISTRATOR, producer, caller].contains(&node),
+            Reach::Current { node, is_certain, .. } => {
+                is_certain && [ADMINISTRATOR, producer, caller].contains(&node)
+            }
             Reach::Nothing | Reach::Inputs(_) => true,
         };
         has_say && self.covers(made)
@@ -101,7 +106,7 @@ impl Retraction {
         let is_reached = match &self.reach {
             Reach::Nothing => false,
             Reach::Inputs(file) => made.any_file() == file.as_ref(),
-            Reach::Call(_) => true,
+            Reach::Current { file, .. } => made.any_file().is_none_or(|it| it == file),
         };
         is_reached
             && (made.tool, made.version, made.prompt) == (self.tool, self.version, PROMPT)
