@@ -64,6 +64,8 @@ export class Exchange {
   #isVolatile = false;
   /** Whether the claim ended during the run: the node exited, or another caller was faster. */
   #isLost = false;
+  /** Whether this side has abandoned the claim, while the node is still there. */
+  #hasGivenUp = false;
   #hasChildren = false;
   /** The nested calls whose results the function has not been given. */
   readonly #openChildren = new Set<Exchange>();
@@ -249,6 +251,19 @@ export class Exchange {
 
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
+    const answer = await this.#answerWith(value);
+    const isRefresh = this.isMemoised && this.question.policy === "write-only" && !this.#isTaped;
+    if (isRefresh && this.#hasGivenUp) {
+      // The node takes that for a failed refresh, and keeps the old answer.
+      await this.#forget().catch((error: unknown) => {
+        const { name } = this.#tool;
+        warnOnce(`an older answer of \`${name}\` may outlive its refresh: ${messageOf(error)}`);
+      });
+    }
+    return answer;
+  }
+
+  async #answerWith(value: unknown): Promise<Answer<unknown>> {
     this.answer = { value, origin: "computed", id: null };
     if (this.#openChildren.size > 0 || this.#openReads > 0) this.#isVolatile = true;
     this.#ifRecorded(() => {
@@ -316,6 +331,7 @@ export class Exchange {
   }
 
   #giveUp(reason: unknown): void {
+    this.#hasGivenUp = !hasKind(reason, "unavailable");
     this.#hangUp();
     this.#isLost = false;
     warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${messageOf(reason)}`);

@@ -66,6 +66,15 @@ test("a variable is an input, also in a new process", () => {
   equal(script(source.replace("greet()", "greet.forget()")), "true");
 });
 
+test("a refresh that cannot be recorded retracts the old answer", async () => {
+  const read = (): unknown => (ran.push(1) === 2 ? Symbol() : ran.length);
+  const cached = tool("unrecorded", read, { observed: true, version: 1, key: null });
+  equal(await cached(), 1);
+  await cached.options({ policy: "write-only" })();
+  match(String(await warnings()), /not cached: a symbol/);
+  equal(await cached(), 3);
+});
+
 test("policies, samples and forget", async () => {
   await rejects(ask.options({ policy: "replay" })("a"), { kind: "missing" });
   const tools = [

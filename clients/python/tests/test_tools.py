@@ -23,6 +23,22 @@ def lines(call: Call, path: str) -> int:
     return len(call.read_text(path).splitlines())
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.filterwarnings("ignore")
+def test_a_refresh_that_cannot_be_recorded_retracts_the_old_answer(is_nested):
+    @tool(observed=True, version=1, key=is_nested)
+    def unrecorded():
+        ran.append(1)
+        return object() if len(ran) == 2 else len(ran)
+
+    def refresh() -> None:
+        unrecorded.options(policy="write-only")()
+
+    assert unrecorded() == 1
+    (tool(version=1, key=None)(refresh) if is_nested else refresh)()
+    assert unrecorded() == 3
+
+
 def test_a_file_is_an_input():
     file = Path("a.txt")
     for text, count, runs in [("1\n", 1, 1), ("1\n", 1, 1), ("1\n2\n", 2, 2), ("1\n", 1, 2)]:

@@ -57,6 +57,8 @@ class Exchange:
     _is_lost = False
     # Whether the request has the key of version 0.1.
     _is_former = False
+    # Whether this side has abandoned the claim, while the node is still there.
+    _has_given_up = False
     _watch: _resume.Watch | None = None
 
     def __init__(
@@ -420,6 +422,7 @@ class Exchange:
     def _give_up(self, reason: Exception) -> None:
         self._hang_up()
         self._is_lost = False
+        self._has_given_up = not isinstance(reason, Unavailable)
         warn_once(f"the result of `{self.tool.name}` is not cached: {reason}")
 
     def note_volatile(self) -> None:
@@ -480,6 +483,7 @@ class Exchange:
                 end = await self._record(await self._encode(value))
             except (TypeError, Error) as error:
                 self._give_up(error)
+        await self._forget_replaced()
         if end and (why := end.get("not_taped")):
             warn_once(f"a call of `{self.tool.name}` is not on the tape: {why}")
         self.answer = Answer(value, "computed", None)
@@ -544,6 +548,15 @@ class Exchange:
             self.request = former
             has_forgotten |= await self._forget()
         return has_forgotten
+
+    async def _forget_replaced(self) -> None:
+        """The node takes a refresh that was given up for a failed one, and keeps the old answer."""
+        is_refresh = self.is_memoised and self._policy == "write-only" and not self._is_taped()
+        if is_refresh and self._has_given_up:
+            try:
+                await self._forget()
+            except Error as error:
+                warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")
 
     async def _forget(self) -> bool:
         while True:
