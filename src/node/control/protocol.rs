@@ -38,6 +38,7 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_PAYLOAD;
 use crate::membership::Role;
 use crate::node::fleet::calls::{FleetCall, FleetResponse};
+use crate::node::forget::CallResults;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{StreamCall, StreamResponse};
 use crate::node::trust::{TrustCall, TrustResponse};
@@ -128,7 +129,7 @@ pub(crate) enum Call {
     Clients,
     /// As `Get`. Without an `Accept`, the node's own holds.
     GetOnTerms(ContentId, Option<Accept>, Terms),
-    /// Withdraws the observations that the node's latest one has replaced, in the whole fleet.
+    /// Withdraws what the node's latest answer to a question has replaced, in the whole fleet.
     WithdrawReplaced(ContentId),
     /// Refutations and labels.
     Trust(TrustCall),
@@ -136,6 +137,10 @@ pub(crate) enum Call {
     Delay(ContentId, Option<Accept>),
     /// The class of the best GPU at a place. Without an `Accept`, the node's own holds.
     DeviceClass(Place, Option<Accept>),
+    /// Retracts results of a tool's call.
+    ForgetResults(CallResults),
+    /// As `WithdrawReplaced`, but only the earlier observations of that very question.
+    WithdrawExpired(ContentId),
 }
 
 impl Call {
@@ -153,6 +158,8 @@ impl Call {
             Self::Clients
             | Self::GetOnTerms(..)
             | Self::WithdrawReplaced(_)
+            | Self::ForgetResults(_)
+            | Self::WithdrawExpired(_)
             | Self::Trust(_)
             | Self::Delay(..)
             | Self::DeviceClass(..) => 14,

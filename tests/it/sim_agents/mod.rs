@@ -1,11 +1,13 @@
 //! Async agents on a simulated fleet.
 
 mod clocks;
+mod cutoffs;
 mod failures;
 mod faults;
 mod generated;
 mod node_logic;
 mod paid;
+mod placed;
 mod planted;
 mod replaced;
 #[cfg(feature = "wasm")]

@@ -1,0 +1,157 @@
+//! Cutoffs: signed retractions that select records by their trace, and not by their question.
+//!
+//! One call of a tool has answers under many keys, and no node can list them all: a key also has
+//! inputs of earlier runs and the definitions of inner tools, and its holder may be away. So a
+//! cutoff names a [`Group`] of records and a time, and each node applies it to all that it sees.
+//!
+//! It travels as a retraction without an answer, whose id is that of no question. A node that does
+//! not know cutoffs stores it and passes it on.
+
+#![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes sign cutoffs"))]
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::provenance::is_path;
+use super::reader::Cassette;
+use crate::id::{ContentId, Digest};
+use crate::identity::Signer;
+use crate::message::Retraction;
+use crate::record::{Record, Trace};
+
+/// The records that a cutoff is about.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Group<'a> {
+    /// The results of the call with this first question that have this [`Trace::inputs_digest`].
+    Forgotten(ContentId, Digest),
+    /// The same results, after a later run for these inputs. Any member has a say over them.
+    Replaced(ContentId, Digest),
+    /// The records whose trace names this path.
+    Path(&'a str),
+}
+
+impl Group<'_> {
+    /// What a result with this trace replaces.
+    pub(crate) fn replaced_by(trace: &Trace) -> Option<Self> {
+        Some(Self::Replaced(trace.call()?, trace.inputs_digest()?))
+    }
+
+    fn id(self) -> ContentId {
+        let (prefix, encoded) = match self {
+            Self::Forgotten(call, inputs) => {
+                (prefix_of(call), postcard::to_stdvec(&("forgotten", inputs)))
+            }
+            Self::Replaced(call, inputs) => {
+                (prefix_of(call), postcard::to_stdvec(&("replaced", inputs)))
+            }
+            Self::Path(path) => (PATHS, postcard::to_stdvec(&("path", path))),
+        };
+        let hash = Digest::of(&encoded.expect("plain values encode into memory"));
+        with_prefix(prefix, *hash.as_bytes())
+    }
+}
+
+/// A cutoff whose group has a certain record, whatever their times are.
+pub(super) struct Cutoff {
+    pub(super) retraction: Retraction,
+    /// Whether it stems from a later answer for the same inputs.
+    is_replacement: bool,
+}
+
+impl Cassette {
+    /// Signs one cutoff for each group, with the latest of the times that are given for it.
+    pub(crate) fn sign_cutoffs<'a>(
+        &self,
+        signer: &dyn Signer,
+        groups: impl IntoIterator<Item = (Group<'a>, u64)>,
+    ) -> Vec<Retraction> {
+        let is_administrator =
+            self.trust().is_some_and(|trust| trust.members.is_administrator(signer.node()));
+        let mut times = BTreeMap::new();
+        for (group, until) in groups {
+            // An administrator's new answer counts no more than anybody's.
+            let of_anybody = is_administrator && !matches!(group, Group::Replaced(..));
+            let latest = times.entry((group.id(), of_anybody)).or_insert(until);
+            *latest = until.max(*latest);
+        }
+        let sign = |((id, of_anybody), until)| {
+            Retraction::sign(signer, (id, Retraction::NO_ANSWER), until, of_anybody)
+        };
+        times.into_iter().map(sign).collect()
+    }
+
+    /// Whether a cutoff covers this record.
+    pub(super) fn is_cut_off(&self, record: &Record) -> bool {
+        self.cutoffs(record.trace.as_ref()).iter().any(|Cutoff { retraction, is_replacement }| {
+            let covers_others = if *is_replacement {
+                self.follows(retraction, record.label())
+            } else {
+                retraction.by == self.inner.ledger.node()
+            };
+            (covers_others || retraction.concerns(record.producer))
+                && record.observed_at <= retraction.until
+        })
+    }
+
+    /// The date for this node's record of a run that ends `now`, as far as cutoffs decide it.
+    ///
+    /// A cutoff from during the run must cover the record, since the run may have seen the world as
+    /// it was before. One from a clock that is ahead must not.
+    pub(crate) fn date_among_cutoffs(
+        &self,
+        trace: Option<&Trace>,
+        took: Duration,
+        now: u64,
+    ) -> u64 {
+        let has_say = |it: &Cutoff| {
+            it.retraction.concerns(self.inner.ledger.node())
+                || (it.is_replacement && self.follows(&it.retraction, self.own_label()))
+        };
+        let times = self.cutoffs(trace).into_iter().filter(has_say).map(|it| it.retraction.until);
+        match times.max() {
+            Some(until) if until >= now => until.saturating_add(1),
+            Some(until) if Duration::from_micros(now - until) < took => until,
+            _ => now,
+        }
+    }
+
+    /// The cutoffs of all groups that a record with this trace is in. Reads no disk.
+    pub(super) fn cutoffs(&self, trace: Option<&Trace>) -> Vec<Cutoff> {
+        let Some(trace) = trace.filter(|_| !self.inner.retractions.is_empty()) else {
+            return Vec::new();
+        };
+        let set = self.inner.retractions.read();
+        // This spares most hits the hashing of their roots.
+        let has_any = |prefix| {
+            set.between([0, 0xff].map(|byte| with_prefix(prefix, [byte; 32]))).next().is_some()
+        };
+        let mut groups = Vec::new();
+        if let Some(call) = trace.call().filter(|call| has_any(prefix_of(*call)))
+            && let Some(inputs) = trace.inputs_digest()
+        {
+            groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
+        }
+        if has_any(PATHS) {
+            let paths = trace.roots.iter().filter(|root| is_path(root.kind));
+            groups.extend(paths.map(|root| Group::Path(&root.name)));
+        }
+        let of_group = |group: Group<'_>| {
+            let is_replacement = matches!(group, Group::Replaced(..));
+            set.of_question(group.id()).map(move |it| Cutoff { retraction: *it, is_replacement })
+        };
+        groups.into_iter().flat_map(of_group).collect()
+    }
+}
+
+/// How the ids of all groups of a call begin.
+fn prefix_of(call: ContentId) -> [u8; 16] {
+    std::array::from_fn(|index| !call.as_bytes()[index])
+}
+
+fn with_prefix(prefix: [u8; 16], mut id: [u8; 32]) -> ContentId {
+    id[..prefix.len()].copy_from_slice(&prefix);
+    ContentId::from_bytes(id)
+}
+
+/// How the ids of the groups of paths begin.
+const PATHS: [u8; 16] = *b"evalmesh paths 1";
