@@ -14,10 +14,35 @@ use serde::{Deserialize, Serialize};
 use super::reader::Cassette;
 use crate::id::NodeId;
 use crate::membership::{Members, Trust};
-use crate::message::{Finding, Refutation, Subject, Topic};
+use crate::message::{Finding, ListHash, Refutation, Subject, Topic};
 use crate::request::{Accept, Label};
 
 pub(crate) const OPEN_FOR: Duration = Duration::from_hours(7 * 24);
+/// Where only their dates order two events, clocks may differ by this much.
+pub(crate) const CLOCK_MARGIN_MICROS: u64 = 5 * 60 * 1_000_000;
+/// Limit on the failures of one topic that a caller is told of.
+const MAX_FAILURES: usize = 1024;
+
+/// What counts for a caller, of the topics that it has asked about.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Statements {
+    pub(crate) disagreements: Vec<Disagreement>,
+    /// Newest first.
+    pub(crate) failures: Vec<FailedRun>,
+    /// The node may have dropped statements up to this time, of any topic.
+    pub(crate) horizon: Option<u64>,
+}
+
+/// A statement with [`Finding::Failed`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailedRun {
+    pub(crate) subject: Subject,
+    pub(crate) list: ListHash,
+    /// See [`Topic::signed_by`].
+    pub(crate) signer: u64,
+    /// In microseconds since 1970. It grows with each failure of the same `signer`.
+    pub(crate) at: u64,
+}
 
 /// A refutation as a caller is told of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +83,8 @@ pub(crate) struct Findings {
 /// Some of a node's refutations: all that it has of their subjects, sorted by subject.
 pub(crate) struct Refutations {
     all: Vec<Refutation>,
+    /// The oldest ones that are kept, where others may have been dropped.
+    horizons: Vec<Refutation>,
     trust: Trust,
     /// In microseconds since 1970.
     now: u64,
@@ -72,13 +99,14 @@ impl Cassette {
         let set = self.inner.retractions.read();
         let mut all: Vec<_> = match topics {
             Some(topics) => {
+                let topics: BTreeSet<_> = topics.iter().collect();
                 let found = topics.iter().flat_map(|topic| set.between(topic.bounds()));
                 found.filter_map(Refutation::of).collect()
             }
             None => set.since(0).filter_map(|(_, it)| Refutation::of(&it)).collect(),
         };
         all.sort_unstable_by_key(|it| (it.subject, it.at, it.by));
-        Refutations { all, trust, now }
+        Refutations { all, horizons: set.horizons().collect(), trust, now }
     }
 }
 
@@ -86,7 +114,49 @@ impl Refutations {
     /// Those that count for a caller, in an order that is the same on all nodes.
     pub(crate) fn counting_for(&self, accept: &Accept) -> Vec<Disagreement> {
         let counting = self.all.iter().filter(|it| self.counts(it, accept));
-        counting.map(|it| self.describe(it)).collect()
+        counting.filter(|it| it.finding != Finding::Failed).map(|it| self.describe(it)).collect()
+    }
+
+    pub(crate) fn statements_for(&self, accept: &Accept) -> Statements {
+        let own_label = self.trust.members.own_label(self.trust.me);
+        let horizons = self.horizons.iter().filter(|it| own_label.is_none_or(|l| it.has_label(l)));
+        Statements {
+            disagreements: self.counting_for(accept),
+            failures: self.failures_for(accept),
+            horizon: horizons.map(|it| it.at).max(),
+        }
+    }
+
+    fn failures_for(&self, accept: &Accept) -> Vec<FailedRun> {
+        let counts = |it: &&Refutation| it.finding == Finding::Failed && self.counts(it, accept);
+        let mut counting: Vec<_> = self.all.iter().filter(counts).collect();
+        counting.sort_by_key(|it| std::cmp::Reverse(it.at));
+        let mut told = BTreeMap::<Topic, usize>::new();
+        let mut failures = Vec::new();
+        for failure @ &Refutation { subject, by, at, .. } in counting {
+            let count = told.entry(subject.topic()).or_default();
+            *count += 1;
+            if *count < MAX_FAILURES {
+                let signer = subject.topic().signed_by(by);
+                failures.push(FailedRun { subject, list: failure.list(), signer, at });
+            } else if *count == MAX_FAILURES {
+                // One with unknown inputs stands for all the rest.
+                failures.push(FailedRun { subject, list: ListHash::default(), signer: 0, at });
+            }
+        }
+        failures
+    }
+
+    /// This node's statements of a failure. A node with a label also signs one without it, which
+    /// any member can pass on after the node has left.
+    pub(crate) fn fail(&self, subject: Subject, list: ListHash) -> Vec<Refutation> {
+        let Trust { me, members, .. } = &self.trust;
+        let own =
+            self.all.iter().filter(|it| it.by == *me && it.subject.topic() == subject.topic());
+        let at = own.map(|it| it.at.saturating_add(1)).fold(self.now, u64::max);
+        let plain = Refutation::new(*me, subject, Finding::Failed, at);
+        let labels = BTreeSet::from([None, members.label(*me)]);
+        labels.into_iter().map(|label| plain.with_list(label, list)).collect()
     }
 
     /// The open ones that are meant for people, whether they count here or not. Newest first.
@@ -232,7 +302,7 @@ mod tests {
         fn on(&self, node: u8) -> Refutations {
             let members = self.members.clone().into();
             let trust = Trust { me: key(node).node(), members, lost_at: 0 };
-            Refutations { all: self.all.clone(), trust, now: self.now }
+            Refutations { all: self.all.clone(), horizons: Vec::new(), trust, now: self.now }
         }
 
         fn refute(&mut self, node: u8) {
@@ -294,6 +364,39 @@ mod tests {
             way(&mut fleet);
             assert_eq!(fleet.seen(NEXT_RUNNER, "members"), [false]);
             assert_eq!(fleet.on(LAPTOP).reported(), []);
+        }
+    }
+
+    #[test]
+    fn any_member_can_pass_on_the_failure_of_an_ended_runner_but_not_with_its_label() {
+        let mut fleet = Fleet::refuted_by(LAPTOP);
+        let list = ListHash::of(crate::id::Digest::of(b"list"));
+        fleet.all = fleet.on(RUNNER).fail(subject(), list);
+        fleet.expel(RUNNER);
+        assert_eq!(fleet.on(NEXT_RUNNER).failures_for(&Accept::Members).len(), 1);
+        fleet.all.retain(|it| it.is_authorized(&fleet.members, key(DESK).node()));
+        assert_eq!(fleet.on(LAPTOP).failures_for(&Accept::Members)[0].list, list);
+        assert_eq!(fleet.on(NEXT_RUNNER).failures_for(&Accept::Members), []);
+    }
+
+    #[test]
+    fn failures_are_ordered_whatever_the_clock_says_and_too_many_count_as_unknown() {
+        let mut fleet = Fleet::refuted_by(DESK);
+        for _ in 0..=MAX_FAILURES {
+            fleet.all.extend(fleet.on(LAPTOP).fail(subject(), ListHash([1; 20])));
+            fleet.now -= 1;
+        }
+        let told = fleet.on(DESK).failures_for(&Accept::Members);
+        assert_eq!((told.len(), told[0].at), (MAX_FAILURES, WEEK + MAX_FAILURES as u64));
+        assert_eq!(told[MAX_FAILURES - 1].list, ListHash::default());
+    }
+
+    #[test]
+    fn a_members_flood_does_not_move_the_horizon_of_a_label() {
+        let fleet = Fleet::refuted_by(LAPTOP);
+        for (node, horizon) in [(DESK, Some(WEEK)), (RUNNER, None)] {
+            let known = Refutations { horizons: fleet.all.clone(), ..fleet.on(node) };
+            assert_eq!(known.statements_for(&Accept::Members).horizon, horizon);
         }
     }
 

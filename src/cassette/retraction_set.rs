@@ -6,22 +6,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{ContentId, NodeId};
-use crate::message::{Retraction, RetractionSummary};
+use crate::message::{LabelHash, Refutation, Retraction, RetractionSummary};
 
-/// Retractions that are kept of one signer, in about 25 MB. The oldest go first. The limit is per
-/// signer, so that nobody can displace the retractions of others. Those of refreshes have a limit
-/// of their own, since there may be many more.
-const MAX_PER_SIGNER: usize = 64 * 1024;
+/// Retractions that are kept within one budget, in about 25 MB. The oldest go first.
+const MAX_PER_BUDGET: usize = 64 * 1024;
+/// From this many refutations with a date in the future on, a budget takes no more of those.
+const MAX_POSTDATED: usize = 1024;
 
-/// A signer, and whether it has refreshed an answer rather than retracted one.
-type Budget = (NodeId, bool);
+/// Retractions displace only those of the same budget.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Budget {
+    /// One signer's retractions of answers.
+    Answers(NodeId),
+    /// Those of its refreshes, of which there may be many more.
+    Refreshes(NodeId),
+    /// The refutations under one label, or under none. Each CI job is a new signer, but only
+    /// administrators make labels.
+    Refutations(LabelHash),
+}
 
 #[derive(Default)]
 pub(super) struct RetractionSet {
     by_number: BTreeMap<u64, Retraction>,
     by_question: BTreeSet<(ContentId, u64)>,
-    /// The numbers of each signer's retractions, by their time and fingerprint.
-    by_signer: BTreeMap<Budget, BTreeMap<(u64, u64), u64>>,
+    /// The numbers of each budget's retractions, by their time and fingerprint.
+    by_budget: BTreeMap<Budget, BTreeMap<(u64, u64), u64>>,
     pub(super) summary: RetractionSummary,
 }
 
@@ -48,13 +57,31 @@ impl RetractionSet {
         numbers.map(|(_, number)| &self.by_number[number])
     }
 
+    /// The oldest refutation of each budget that is full. Earlier ones may have been dropped.
+    pub(super) fn horizons(&self) -> impl Iterator<Item = Refutation> {
+        let budgets = self.by_budget.range(Budget::Refutations(LabelHash::default())..);
+        let full = budgets.map(|(_, kept)| kept).filter(|kept| kept.len() >= MAX_PER_BUDGET);
+        full.filter_map(|kept| Refutation::of(&self.by_number[kept.values().next()?]))
+    }
+
+    /// Whether this is one of too many refutations from the future. A budget that was full of those
+    /// would take no others, even after their signer's expulsion.
+    pub(super) fn is_postdated_flood(&self, new: &Retraction, now: u64) -> bool {
+        let has_many = |kept: &BTreeMap<(u64, u64), u64>| {
+            kept.range((now, 0)..).nth(MAX_POSTDATED - 1).is_some()
+        };
+        new.until > now
+            && Refutation::of(new).is_some()
+            && self.by_budget.get(&budget(new)).is_some_and(has_many)
+    }
+
     /// Whether [`Self::insert`] would add it.
     pub(super) fn lacks(&self, new: &Retraction) -> bool {
         let is_too_old = |own: &BTreeMap<(u64, u64), u64>| {
-            own.len() >= MAX_PER_SIGNER && own.keys().next() > Some(&age(new))
+            own.len() >= MAX_PER_BUDGET && own.keys().next() > Some(&age(new))
         };
         self.same_but_for_time(new).is_none_or(|known| known.until < new.until)
-            && !self.by_signer.get(&budget(new)).is_some_and(is_too_old)
+            && !self.by_budget.get(&budget(new)).is_some_and(is_too_old)
     }
 
     /// Adds a retraction in place of any that it implies. Returns whether it is new.
@@ -70,9 +97,9 @@ impl RetractionSet {
         self.summary.digest ^= new.fingerprint();
         self.by_number.insert(number, new);
         self.by_question.insert((new.id, number));
-        let own = self.by_signer.entry(budget(&new)).or_default();
+        let own = self.by_budget.entry(budget(&new)).or_default();
         own.insert(age(&new), number);
-        if own.len() > MAX_PER_SIGNER
+        if own.len() > MAX_PER_BUDGET
             && let Some(oldest) = own.values().next().map(|number| self.by_number[number])
         {
             self.remove(&oldest);
@@ -87,7 +114,7 @@ impl RetractionSet {
 
     fn remove(&mut self, old: &Retraction) {
         let Some(number) =
-            self.by_signer.get_mut(&budget(old)).and_then(|own| own.remove(&age(old)))
+            self.by_budget.get_mut(&budget(old)).and_then(|own| own.remove(&age(old)))
         else {
             return;
         };
@@ -98,7 +125,11 @@ impl RetractionSet {
 }
 
 fn budget(retraction: &Retraction) -> Budget {
-    (retraction.by, retraction.answer == Retraction::NO_ANSWER)
+    match Refutation::of(retraction) {
+        Some(refutation) => Budget::Refutations(refutation.label),
+        None if retraction.answer == Retraction::NO_ANSWER => Budget::Refreshes(retraction.by),
+        None => Budget::Answers(retraction.by),
+    }
 }
 
 fn age(retraction: &Retraction) -> (u64, u64) {
@@ -123,11 +154,33 @@ mod tests {
     }
 
     #[test]
+    fn refutations_have_one_limit_for_each_label_however_many_sign_them() {
+        let refutation = |label: u8, n: u64| {
+            let mut statement = [label; 32];
+            statement[..6].copy_from_slice(b"\0ref:\x06");
+            let answer = Digest::from_bytes(statement);
+            Retraction { answer, ..retraction(n.to_le_bytes()[0], n, n) }
+        };
+        let mut set = RetractionSet::default();
+        set.insert(refutation(1, 0));
+        assert_eq!(set.horizons().count(), 0);
+        let last = MAX_PER_BUDGET as u64 + 9;
+        for n in 1..=last {
+            set.insert(refutation(0, n));
+        }
+        assert_eq!(set.len(), MAX_PER_BUDGET + 1);
+        assert_eq!(set.horizons().map(|it| it.at).collect::<Vec<_>>(), [10]);
+        for (label, now, is_flood) in [(0, 20, true), (0, last - 20, false), (1, 20, false)] {
+            assert_eq!(set.is_postdated_flood(&refutation(label, last + 1), now), is_flood);
+        }
+    }
+
+    #[test]
     fn refreshes_do_not_displace_the_retraction_of_an_answer() {
         let forgotten = Retraction { answer: Digest::of(b"wrong"), ..retraction(1, 0, 0) };
         let mut set = RetractionSet::default();
         set.insert(forgotten);
-        for n in 1..=MAX_PER_SIGNER as u64 + 1 {
+        for n in 1..=MAX_PER_BUDGET as u64 + 1 {
             set.insert(Retraction { answer: Retraction::NO_ANSWER, ..retraction(1, n, n) });
         }
         assert_eq!(set.of_question(forgotten.id).count(), 1);
@@ -135,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_flood_displaces_only_the_oldest_of_its_signer_in_any_order() {
-        let flood = (10..MAX_PER_SIGNER as u64 + 12).map(|n| retraction(1, n, n));
+        let flood = (10..MAX_PER_BUDGET as u64 + 12).map(|n| retraction(1, n, n));
         let all: Vec<_> = flood.chain([retraction(2, 0, 1), retraction(2, 0, 2)]).collect();
         let (mut forward, mut backward) = (RetractionSet::default(), RetractionSet::default());
         for (first, last) in all.iter().zip(all.iter().rev()) {
@@ -143,7 +196,7 @@ mod tests {
             backward.insert(*last);
         }
         assert_eq!(forward.summary.digest, backward.summary.digest);
-        assert_eq!(forward.len(), MAX_PER_SIGNER + 1);
+        assert_eq!(forward.len(), MAX_PER_BUDGET + 1);
         let times = |question| {
             let found = forward.of_question(retraction(0, question, 0).id);
             found.map(|it| it.until).collect::<Vec<_>>()

@@ -12,6 +12,7 @@ use std::io;
 
 use super::provenance::record_at;
 use super::reader::{Cassette, CassetteError};
+use super::refutations::CLOCK_MARGIN_MICROS;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::identity::{Signer, Verifier};
 use crate::ledger::ReadError;
@@ -162,6 +163,13 @@ impl Cassette {
     #[cfg(feature = "net")]
     pub(crate) fn save_retractions(&self) -> io::Result<()> {
         self.inner.retractions.save()
+    }
+
+    /// Removes the refutations from a peer's page that are too many and too far in the future.
+    /// `now` is in microseconds since 1970.
+    pub(crate) fn drop_postdated(&self, page: &mut Vec<Retraction>, now: u64) {
+        let set = self.inner.retractions.read();
+        page.retain(|it| !set.is_postdated_flood(it, now.saturating_add(CLOCK_MARGIN_MICROS)));
     }
 
     /// Stores those of a peer's retractions that are new and authorized.

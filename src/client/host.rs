@@ -537,6 +537,14 @@ impl Host {
         self.accept(Accept::Members)
     }
 
+    /// The same node, outside any namespace.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) fn without_scope(&self) -> Self {
+        let mut host = self.clone();
+        host.settings.scope = None;
+        host
+    }
+
     /// What [`Self::accept`] has set.
     pub(crate) fn accepted(&self) -> Option<Accept> {
         self.settings.accept.clone()

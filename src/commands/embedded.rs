@@ -3,7 +3,8 @@
 //! Such a command is cached like any other. Whoever derives a value from its output gets a
 //! [`Basis`], by which the value can be validated later without knowing the command line. Most of
 //! it is one dependency: its name leads to the command's list of inputs, and its fingerprint covers
-//! these inputs, the variables of this process and the project's settings.
+//! these inputs, the variables of this process and the project's settings. It also changes when a
+//! failure ends the command's pass.
 //!
 //! Invariant: while all of a basis holds, the command would be replayed with the same output, and
 //! the files that it wrote are in place.
@@ -29,6 +30,7 @@ use super::key::question;
 use super::key::question::{Embedding, MAX_HASHED_BYTES, NESTED_RUN_VAR, Question};
 use super::key::search_path;
 use super::lookup::cache::{Cache, Scope, Used, folder_key, state_of};
+use super::lookup::failures::{Comparison, Environment, Fingerprints};
 use super::record::answer::Manifest;
 use super::{Outcome, Provenance, RunError, run_with};
 use crate::client::{Host, Policy};
@@ -40,6 +42,7 @@ use crate::memo::lists::Lists;
 use crate::memo::state::BaseDirs;
 use crate::observe;
 use crate::record::RootKind;
+use crate::request::Terms;
 
 /// Limit on the inputs that a basis names one by one.
 const MAX_NAMED_INPUTS: usize = 1000;
@@ -148,8 +151,9 @@ fn replay_or_run(
 fn basis(question: &Question, used: &Used, dir: &str, context: Digest) -> Option<Basis> {
     let (dirs, manifest) = (&question.dirs, Manifest::of(&used.reply)?);
     let (key, (scope, list)) = (question.key(), used.list);
-    let name = Name { key, scope, list, dir };
-    let state = state_of(name.scoped_key(dirs), used.inputs.iter().map(|(it, sum)| (it, *sum)));
+    let inputs = used.inputs.iter().map(|(it, sum)| (it, *sum));
+    let recorded = combined(context, state_of(scoped_key(key, scope, dirs), inputs));
+    let name = Name { key, scope, list, answer: used.id, recorded, dir };
     let dependency = Dependency { kind: RootKind::External, name: name.to_string() };
 
     let own = used.inputs.iter().filter(|(input, _)| {
@@ -170,7 +174,7 @@ fn basis(question: &Question, used: &Used, dir: &str, context: Digest) -> Option
     let named = texts.flat_map(|text| locations::split(text, dirs)).filter_map(|(_, it)| it);
     let named: BTreeSet<_> = named.chain(manifest.printed_locations()).collect();
     Some(Basis {
-        inputs: (dependency, combined(context, state)),
+        inputs: (dependency, recorded),
         answer: (used.id, used.reply.answer()),
         files,
         names_project: named.contains(&Location::Workspace),
@@ -181,23 +185,52 @@ fn basis(question: &Question, used: &Used, dir: &str, context: Digest) -> Option
 /// The present fingerprint of [`Basis::inputs`], for a caller whose directory is `root`.
 pub(crate) async fn fingerprint(host: &Host, root: &Path, name: &str) -> Result<Digest, EvalError> {
     let unknown = Digest::of(b"unknown");
-    let Some(Name { key, list, .. }) = Name::parse(name) else { return Ok(unknown) };
+    let Some(Name { key, scope, list, answer, recorded, dir }) = Name::parse(name) else {
+        return Ok(unknown);
+    };
     let Some(inputs) = Lists::new(host, key).get::<Input>(list).await? else { return Ok(unknown) };
-    let (root, name) = (root.to_owned(), name.to_owned());
+    let cwd = root.join(dir);
     let of_inputs = move || {
         search_path::refresh();
-        let name = Name::parse(&name)?;
-        let (context, dirs) = question::context(&root.join(name.dir).canonicalize().ok()?).ok()?;
-        let fingerprints = input::fingerprints(&inputs.iter().collect::<Vec<_>>(), &dirs);
-        Some(combined(context, state_of(name.scoped_key(&dirs), inputs.iter().zip(fingerprints))))
+        let (context, dirs) = question::context(&cwd.canonicalize().ok()?).ok()?;
+        let sums = input::fingerprints(&inputs.iter().collect::<Vec<_>>(), &dirs);
+        let state = state_of(scoped_key(key, scope, &dirs), inputs.iter().zip(sums.clone()));
+        let read: Fingerprints = inputs.into_iter().zip(sums).collect();
+        Some((combined(context, state), dirs, read))
     };
-    Ok(host.blocking(of_inputs).await?.unwrap_or(unknown))
+    let Some((present, dirs, read)) = host.blocking(of_inputs).await? else { return Ok(unknown) };
+    if present == recorded && Box::pin(is_void(host, answer, &dirs, &read)).await? {
+        return Ok(Key::new("void").and(present).finish());
+    }
+    Ok(present)
+}
+
+/// Whether a lookup would decline this answer because of a failure.
+async fn is_void(
+    host: &Host,
+    id: ContentId,
+    dirs: &BaseDirs,
+    read: &Fingerprints,
+) -> Result<bool, EvalError> {
+    // One that is missing shows in `Basis::answer`.
+    let found = host.answer_on_terms(id, host.accepted(), Terms::default()).await?;
+    let Some(reply) = found.map(|answer| answer.reply) else { return Ok(false) };
+    let (start, _) = Manifest::start_and_parts_of(&reply);
+    let refuted = host.refuted(start.topics(host).into()).await?;
+    let mut comparison = Comparison::new(host, dirs, &refuted);
+    Ok(refuted.may_have_dropped(&start)
+        || (reply.status.is_ok()
+            && comparison.objection(&start, read, Environment::OfProcess).await?.is_some()))
 }
 
 /// The variables of this process that `evalmesh.toml` keeps from the commands in a directory.
 pub(crate) fn withheld_variables(cwd: &Path) -> io::Result<Vec<OsString>> {
     let (_, project) = Project::find(&cwd.canonicalize()?)?;
     Ok(std::env::vars_os().map(|(name, _)| name).filter(|name| !project.passes(name)).collect())
+}
+
+fn scoped_key(shared: Digest, scope: Scope, dirs: &BaseDirs) -> Digest {
+    if scope == Scope::Shared { shared } else { folder_key(shared, dirs) }
 }
 
 fn combined(context: Digest, state: Digest) -> Digest {
@@ -214,27 +247,28 @@ struct Name<'a> {
     key: Digest,
     scope: Scope,
     list: Digest,
+    /// The id of its answer, and the fingerprint for which that is the answer.
+    answer: ContentId,
+    recorded: Digest,
     /// The command's directory within that of the caller.
     dir: &'a str,
 }
 
 impl<'a> Name<'a> {
     fn parse(text: &'a str) -> Option<Self> {
-        let mut words = text.strip_prefix(COMMAND_INPUTS)?.splitn(4, ' ');
+        let mut words = text.strip_prefix(COMMAND_INPUTS)?.splitn(6, ' ');
         let scope = if words.next()? == "shared" { Scope::Shared } else { Scope::Folder };
         let (key, list) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        Some(Self { key, scope, list, dir: words.next()? })
-    }
-
-    fn scoped_key(&self, dirs: &BaseDirs) -> Digest {
-        if self.scope == Scope::Shared { self.key } else { folder_key(self.key, dirs) }
+        let (answer, recorded) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        Some(Self { key, scope, list, answer, recorded, dir: words.next()? })
     }
 }
 
 impl fmt::Display for Name<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scope = if self.scope == Scope::Shared { "shared" } else { "folder" };
-        write!(f, "{COMMAND_INPUTS}{scope} {} {} {}", self.key, self.list, self.dir)
+        let Self { key, list, answer, recorded, dir, .. } = self;
+        write!(f, "{COMMAND_INPUTS}{scope} {key} {list} {answer} {recorded} {dir}")
     }
 }
 

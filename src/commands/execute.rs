@@ -5,6 +5,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::key::input::Inputs;
 use super::key::question::Question;
 use super::parts::{PartCache, Parts, Tally};
 use super::progress::Progress;
@@ -26,6 +27,8 @@ pub(super) struct Execution {
     /// The first error in passing its output on.
     pub(super) output_error: Option<io::ErrorKind>,
     pub(super) answer: Result<Answer, Unrecordable>,
+    /// What it has read, if it has failed and that is known.
+    pub(super) failed_on: Option<Inputs>,
     pub(super) parts: Tally,
     /// The patterns of the variables that its tools read.
     pub(super) tool_variables: Vec<String>,
@@ -66,6 +69,7 @@ pub(super) fn execute(
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
     let used_parts = std::mem::take(&mut parts.used);
     let crash = crash_status(ended.status);
+    let failed_on = (ended.is_observed && !ended.status.success()).then(|| watcher.files_read());
     let classify = || {
         let code = match (ended.status.code().or(crash), objection) {
             _ if timed_out => Err(Unrecordable::TimedOut),
@@ -104,12 +108,14 @@ pub(super) fn execute(
         Ok(answer)
     };
     let (status, output_error) = (ended.status, ended.output_error);
+    let answer = classify();
     Ok(Execution {
         status,
         timed_out,
         took,
         output_error,
-        answer: classify(),
+        answer,
+        failed_on,
         parts,
         tool_variables,
     })

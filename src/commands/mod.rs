@@ -225,7 +225,7 @@ async fn steps(
     let parts = parts.map(|it| PartCache { is_fresh: it.is_fresh || cache.was_refuted(), ..it });
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
     let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
-    let Execution { status, timed_out, took, output_error, answer, parts, tool_variables } =
+    let Execution { status, timed_out, took, output_error, answer, parts, tool_variables, .. } =
         execution;
     let doubt = answer.as_ref().ok().and_then(|answer| answer.doubt.clone());
     let mut why = (Reason::Forced, String::new());
@@ -238,8 +238,9 @@ async fn steps(
         matches!(cache.declined, Some(Unreplayable::Unwritable(_))) || parts.was_unwritable();
     let answer =
         if is_unwritable && !status.success() { Err(Unrecordable::Unwritable) } else { answer };
-    let kept = timeout(RECORD_TIMEOUT, Box::pin(commit(cache, &history, answer, status))).await;
-    let kept = kept.unwrap_or_else(|_| Err(Unrecordable::silent_node()));
+    let kept = Box::pin(commit(cache, &history, answer, execution.failed_on, status));
+    let kept =
+        timeout(RECORD_TIMEOUT, kept).await.unwrap_or_else(|_| Err(Unrecordable::silent_node()));
     if let Some((_, claim)) = turn {
         let _ = timeout(RECORD_TIMEOUT, end_turn(claim, &kept)).await;
     }
@@ -275,13 +276,18 @@ async fn commit(
     cache: &mut Cache<'_>,
     history: &History,
     answer: Result<Answer, Unrecordable>,
+    failed_on: Option<Inputs>,
     status: ExitStatus,
 ) -> Result<ListId, Unrecordable> {
     let mut answer = match answer {
         Ok(answer) => answer,
+        Err(reason) if reason.is_due_to_caller() => return Err(reason),
         Err(reason) => {
+            if let Some(read) = failed_on {
+                cache.announce_unrecorded_failure(read, &reason).await;
+            }
             let status = shell_status(status).into();
-            if !reason.is_due_to_caller() && cache.note_unrecorded(status, &reason, None).await? {
+            if cache.note_unrecorded(status, &reason, None).await? {
                 return Err(Unrecordable::Flaky);
             }
             return Err(reason);

@@ -6,7 +6,7 @@
 
 #![cfg_attr(not(unix), expect(dead_code, reason = "only commands are refuted"))]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,21 +16,77 @@ use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
-use crate::node::refutations::Disagreement;
+use crate::node::refutations::{CLOCK_MARGIN_MICROS, Disagreement, FailedRun, Statements};
 use crate::node::trust::Producer;
+use crate::record::Record;
 use crate::request::{Class, Code, Engine, Program, Request, Terms};
 
-/// The refutations that count for a caller.
+/// Limit on the signers that a [`Start`] names.
+const MAX_SIGNERS: usize = 32;
+
+/// The refutations and failures that count for a caller.
 #[derive(Debug, Default)]
-pub(crate) struct Refuted(Vec<Disagreement>);
+pub(crate) struct Refuted(Statements);
+
+/// The start of a run, and which failures of its command were known by then.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Start {
+    /// That of the command's failures, outside any namespace.
+    pub(crate) topic: Topic,
+    /// In microseconds since 1970.
+    pub(crate) at: u64,
+    /// A vector clock: the time of the last known failure of each signer.
+    known: BTreeMap<u64, u64>,
+    /// The same for all signers that did not fit.
+    known_of_others: u64,
+}
+
+impl Start {
+    pub(crate) fn new(topic: Topic, at: u64) -> Self {
+        Self { topic, at, ..Self::default() }
+    }
+
+    /// The topic under which this host's runs fail.
+    pub(crate) fn topic_in(&self, host: &Host) -> Topic {
+        host.scope_of_questions().map_or(self.topic, |scope| self.topic.within(scope.as_str()))
+    }
+
+    /// The topics whose failures count. Those within a namespace do not leave it.
+    pub(crate) fn topics(&self, host: &Host) -> [Topic; 2] {
+        [self.topic, self.topic_in(host)]
+    }
+
+    /// Notes the failures of its topics.
+    pub(crate) fn learn(&mut self, refuted: &Refuted) {
+        for failure in &refuted.0.failures {
+            if self.known.len() == MAX_SIGNERS {
+                self.known_of_others = failure.at;
+                break;
+            }
+            self.known.entry(failure.signer).or_insert(failure.at);
+        }
+    }
+
+    /// Whether it may have been before this time of another clock.
+    pub(crate) fn may_precede(&self, time: u64) -> bool {
+        self.at < time.saturating_add(CLOCK_MARGIN_MICROS)
+    }
+
+    fn knew(&self, failure: &FailedRun) -> bool {
+        failure.at <= self.known.get(&failure.signer).copied().unwrap_or(self.known_of_others)
+    }
+}
 
 /// A part, as the answers that were made from it name it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsedPart {
-    /// `None` if it has failed.
+    pub(crate) has_passed: bool,
+    /// `None` if it has failed, or cannot be cached on its own.
     pub(crate) answer: Option<ContentId>,
     pub(crate) is_compiler: bool,
-    pub(crate) subject: Subject,
+    /// `None` if its inputs are not known.
+    pub(crate) subject: Option<Subject>,
+    pub(crate) start: Start,
     /// The times of the subject's refutations that came before this run of it.
     pub(crate) earlier: Vec<u64>,
     /// These two are `None` if it ran within the command.
@@ -55,23 +111,17 @@ impl Host {
         Ok(accepts.unwrap_or(self.accepted().is_none()))
     }
 
-    /// Whether one of these parts was refuted since it ran.
-    pub(crate) async fn is_any_refuted(&self, parts: &[UsedPart]) -> Result<bool, EvalError> {
-        if parts.is_empty() {
-            return Ok(false);
-        }
-        let refuted = self.refuted(parts.iter().map(|part| part.subject.topic()).collect()).await?;
-        let is_refuted =
-            |part: &UsedPart| refuted.times_of(part.subject).any(|at| !part.earlier.contains(&at));
-        Ok(parts.iter().any(is_refuted))
-    }
-
     /// Who has made the answer that a lookup gives.
     pub(crate) async fn producer_of(&self, id: ContentId) -> Result<Option<NodeId>, EvalError> {
+        Ok(self.fetch_record(id).await?.map(|record| record.producer))
+    }
+
+    /// The record of the answer that a lookup gives.
+    pub(crate) async fn fetch_record(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
         if let Some(answer) = self.answer_on_terms(id, self.accepted(), Terms::default()).await? {
             self.until_recorded(&answer).await?;
         }
-        Ok(self.record_of(id).await?.map(|record| record.producer))
+        self.record_of(id).await
     }
 
     /// The open disagreements of the fleet, newest first.
@@ -81,23 +131,41 @@ impl Host {
 }
 
 impl Refuted {
+    /// Whether it has no refutation. It may have failures.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.disagreements.is_empty()
     }
 
-    /// Keeps those of these subjects.
+    /// Whether this part was refuted since it ran.
+    pub(crate) fn has_part(&self, part: &UsedPart) -> bool {
+        part.subject.iter().flat_map(|it| self.times_of(*it)).any(|at| !part.earlier.contains(&at))
+    }
+
+    /// The failures of a run's command that it did not know of, newest first.
+    pub(crate) fn unknown_to(&self, run: &Start, host: &Host) -> impl Iterator<Item = &FailedRun> {
+        let topics = run.topics(host);
+        let failures = self.0.failures.iter();
+        failures.filter(move |it| topics.contains(&it.subject.topic()) && !run.knew(it))
+    }
+
+    /// Whether the node may have dropped what has refuted this run.
+    pub(crate) fn may_have_dropped(&self, run: &Start) -> bool {
+        self.0.horizon.is_some_and(|horizon| run.may_precede(horizon))
+    }
+
+    /// Keeps the refutations of these subjects.
     pub(crate) fn among(mut self, subjects: &[Subject]) -> Self {
-        self.0.retain(|it| subjects.contains(&it.subject));
+        self.0.disagreements.retain(|it| subjects.contains(&it.subject));
         self
     }
 
     /// Those that keep a new run from being cached.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Disagreement> {
-        self.0.iter().filter(|it| it.is_open)
+        self.0.disagreements.iter().filter(|it| it.is_open)
     }
 
     pub(crate) fn times_of(&self, subject: Subject) -> impl Iterator<Item = u64> {
-        self.0.iter().filter(move |it| it.subject == subject).map(|it| it.at)
+        self.0.disagreements.iter().filter(move |it| it.subject == subject).map(|it| it.at)
     }
 
     /// What stands for a state in keys. While a refutation is open, nothing may be used or
@@ -108,7 +176,8 @@ impl Refuted {
             _ => !it.is_open,
         };
         // One run may have refuted several states, of which not all apply to each caller.
-        let runs: BTreeSet<_> = self.0.iter().filter(applies).map(|it| (it.at, it.by)).collect();
+        let runs: BTreeSet<_> =
+            self.0.disagreements.iter().filter(applies).map(|it| (it.at, it.by)).collect();
         runs.into_iter().fold(state, |key, (at, by)| {
             Digest::of(&[key.as_bytes(), by.as_bytes(), &at.to_le_bytes()[..]].concat())
         })
@@ -121,4 +190,31 @@ pub(crate) fn report(subject: Subject) -> Result<Request, EvalError> {
     let code = Code::Opaque { key, kind: "command-refuted".parse()?, version: 0 };
     let program = Program { engine: Engine::Tool, abi: 1, code, entry: String::new() };
     Ok(Request::new(program).class(Class::Observed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::ListHash;
+
+    #[test]
+    fn a_run_knows_the_failures_before_it_however_many_have_signed() {
+        let subject = Subject::of_answer(ContentId::of(b"test"));
+        let failure = |signer, at| FailedRun { subject, list: ListHash::default(), signer, at };
+        let failures: Vec<_> = (1..100).rev().map(|n| failure(n, n)).collect();
+        let mut start = Start::new(subject.topic(), 1000);
+        start.learn(&Refuted(Statements { failures: failures.clone(), ..Statements::default() }));
+        assert_eq!(start.known.len(), MAX_SIGNERS);
+        assert!(failures.iter().all(|it| start.knew(it)));
+        assert!(
+            ![failure(90, 91), failure(1, 90), failure(200, 90)].iter().any(|it| start.knew(it))
+        );
+    }
+
+    #[test]
+    fn dropping_a_refutation_revives_no_answer() {
+        let refuted = Refuted(Statements { horizon: Some(5), ..Statements::default() });
+        let is_void = |at| refuted.may_have_dropped(&Start::new(Topic::default(), at));
+        assert!(is_void(4) && is_void(6) && !is_void(5 + CLOCK_MARGIN_MICROS));
+    }
 }

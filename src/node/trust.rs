@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::records::ledger_error;
 use super::{FleetError, Node};
 use crate::cassette::Lookup;
-use crate::cassette::refutations::{Disagreement, Findings, Refutations};
+use crate::cassette::refutations::{Disagreement, Findings, Refutations, Statements};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
-use crate::message::{Refutation, Subject, Topic};
+use crate::message::{ListHash, Refutation, Subject, Topic};
 use crate::record::Record;
 use crate::request::{Accept, Label};
 
@@ -40,6 +40,10 @@ pub(crate) enum TrustCall {
     UsableLabels,
     /// Whether the caller may use what was made from the answers of these producers.
     Accepts(BTreeSet<Producer>, Option<Accept>),
+    /// Signs that a run has failed.
+    Fail(Subject, ListHash),
+    /// The labels that the caller accepts, and that no member has.
+    UnknownLabels(Option<Accept>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +57,8 @@ pub(crate) enum TrustResponse {
     /// The first is that of the node's own answers. `None` stands for answers without a label.
     UsableLabels(Vec<Option<Label>>),
     Accepts(bool),
+    Statements(Statements),
+    UnknownLabels(Vec<Label>),
 }
 
 /// Who has made a record, and under which label.
@@ -77,15 +83,24 @@ impl Node {
         let node = self.clone();
         Ok(match call {
             TrustCall::Refutations(topics, accept) => {
-                TrustResponse::Disagreements(self.refutations(&topics, &or_default(accept)))
+                let known = self.cassette().refutations(Some(&topics), self.unix_micros());
+                TrustResponse::Statements(known.statements_for(&or_default(accept)))
+            }
+            TrustCall::Fail(subject, list) => {
+                self.sign(Some(vec![subject.topic()]), move |it| it.fail(subject, list)).await?;
+                TrustResponse::Signed
+            }
+            TrustCall::UnknownLabels(accept) => {
+                TrustResponse::UnknownLabels(self.unknown_labels(&or_default(accept)))
             }
             TrustCall::Reported => TrustResponse::Disagreements(self.disagreements().await?),
             TrustCall::Refute(findings) => {
-                self.sign(move |known| known.refute(&findings)).await?;
+                let topics = findings.subjects.iter().map(|(it, _)| it.topic()).collect();
+                self.sign(Some(topics), move |known| known.refute(&findings)).await?;
                 TrustResponse::Signed
             }
             TrustCall::Clear(subjects) => {
-                self.sign(move |known| known.clear(&subjects)).await?;
+                self.sign(None, move |known| known.clear(&subjects)).await?;
                 TrustResponse::Signed
             }
             TrustCall::AcceptedRecord(id, accept) => {
@@ -113,6 +128,14 @@ impl Node {
         self.cassette().refutations(Some(topics), self.unix_micros()).counting_for(accept)
     }
 
+    fn unknown_labels(&self, accept: &Accept) -> Vec<Label> {
+        let Accept::Only(ids) = accept else { return Vec::new() };
+        let trust = self.cassette().trust();
+        let is_known =
+            |label: &Label| trust.iter().any(|it| it.members.labels_in_force().contains(label));
+        ids.iter().copied().filter_map(Label::of_id).filter(|label| !is_known(label)).collect()
+    }
+
     fn accepts(&self, producers: &BTreeSet<Producer>, accept: &Accept) -> bool {
         let Some(members) = self.cassette().trust().map(|trust| trust.members) else { return true };
         producers.iter().all(|&Producer { node, label }| {
@@ -134,14 +157,15 @@ impl Node {
     }
 
     /// Signs, stores and spreads the statements that `decide` returns. Those of a reader stay here,
-    /// like all its retractions.
+    /// like all its retractions. `decide` gets those of these topics, or all.
     async fn sign(
         &self,
+        topics: Option<Vec<Topic>>,
         decide: impl FnOnce(&Refutations) -> Vec<Refutation> + Send + 'static,
     ) -> Result<(), EvalError> {
         let (node, now) = (self.clone(), self.unix_micros());
         let sign = move || {
-            let new = decide(&node.cassette().refutations(None, now));
+            let new = decide(&node.cassette().refutations(topics.as_deref(), now));
             let signed = new.iter().map(|it| it.sign(&node.inner.identity)).collect();
             Ok(node.cassette().store_retractions(signed))
         };

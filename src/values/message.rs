@@ -46,7 +46,7 @@ pub use self::log::{
     Announcement, Batch, BatchDigest, EpochStart, LogItem, Manifest, Row, SegmentName, chain_start,
 };
 pub use self::placement::{Placement, Work};
-pub(crate) use self::refutation::{Finding, Refutation, Subject, Topic};
+pub(crate) use self::refutation::{Finding, LabelHash, ListHash, Refutation, Subject, Topic};
 pub(crate) use self::retraction::{
     CheckedRetractions, Retraction, RetractionMessage, RetractionSummary, StoredRetractions,
 };

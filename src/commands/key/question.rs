@@ -242,6 +242,12 @@ impl Question {
         with_invocation(key, &self.project, &self.dirs, &self.cwd, &self.argv)
     }
 
+    /// Names the command with its variables, however it was started and on any streams.
+    pub(crate) fn key_of_failures(&self) -> Digest {
+        let key = system_key().with("failures").and(self.variables.digest_for_any_caller());
+        with_invocation(key, &self.project, &self.dirs, &self.cwd, &self.argv)
+    }
+
     /// The hash of what an answer depends on besides the key and the inputs.
     pub(crate) fn surroundings(&self) -> Digest {
         let key = Key::new("surroundings").and(self.variables.digest());

@@ -63,6 +63,19 @@ impl Variables {
         self.0.iter().fold(Key::new("variables"), add).finish()
     }
 
+    /// As [`Self::digest`], without the settings that only tell how a command was started: on its
+    /// own, as a part or by a tool.
+    pub(crate) fn digest_for_any_caller(&self) -> Digest {
+        let first_sample = Digest::of(&0_u32.to_le_bytes());
+        let mut common = self.clone();
+        common.0.retain(|name, value| match name.as_str() {
+            "(program)" => false,
+            "(sample)" => *value != first_sample,
+            _ => !name.starts_with("(ignoring ") && !name.starts_with("(descriptor "),
+        });
+        common.digest()
+    }
+
     pub(crate) fn names(&self) -> BTreeSet<String> {
         self.0.keys().cloned().collect()
     }

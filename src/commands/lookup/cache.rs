@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::before::Before;
 use super::download::Downloads;
+use super::failures::Fingerprints;
 use super::verdict::{self, Verdict};
 use crate::client::Host;
 use crate::commands::key::input;
@@ -31,7 +32,7 @@ use crate::id::{ContentId, Digest};
 use crate::limits::MAX_RECORD;
 use crate::memo::entry::{self, Entry, Key};
 use crate::memo::lists::Lists;
-use crate::memo::refuted::{Refuted, UsedPart};
+use crate::memo::refuted::{Refuted, Start, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
 use crate::record::{Evaluated, Record, Root, RootKind, Trace};
@@ -58,15 +59,12 @@ pub(crate) enum Scope {
 /// A list of inputs under one of the keys.
 pub(crate) type ListId = (Scope, Digest);
 
-type Fingerprints = HashMap<Input, Digest, foldhash::fast::RandomState>;
-
 /// The state of one list of inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) scope: Scope,
     digest: Digest,
-    /// Only for the list of a failure: the digest of a pass that has read the same.
-    read: Option<Digest>,
+    is_of_failure: bool,
 }
 
 impl State {
@@ -77,12 +75,7 @@ impl State {
     ) -> Self {
         let only_failures = input_of_failures();
         let is_of_failure = inputs.clone().any(|(input, _)| *input == only_failures);
-        let read = inputs.clone().filter(|(input, _)| **input != only_failures);
-        Self {
-            scope,
-            digest: state_of(key, inputs),
-            read: is_of_failure.then(|| state_of(key, read)),
-        }
+        Self { scope, digest: state_of(key, inputs), is_of_failure }
     }
 }
 
@@ -102,8 +95,8 @@ pub(crate) struct Cache<'a> {
     keys: [Digest; 2],
     /// The lists that the present lookup has not tried yet.
     untried: VecDeque<ListId>,
-    /// Those of its lists with which a run has failed, each with the time of that.
-    failed: Vec<(ListId, u64)>,
+    /// What a run after it knows.
+    start: Start,
     /// The states that it has found so far. They are those from before the command's run.
     pub(crate) states: Vec<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
@@ -140,7 +133,7 @@ impl<'a> Cache<'a> {
             question,
             keys: [key, folder_key(key, &question.dirs)],
             untried: VecDeque::new(),
-            failed: Vec::new(),
+            start: Start::default(),
             states: Vec::new(),
             fingerprints: HashMap::default(),
             looked_up_at: SystemTime::UNIX_EPOCH,
@@ -160,7 +153,7 @@ impl<'a> Cache<'a> {
 
     /// Begins a lookup. `first` is tried before the lists that the keys lead to.
     pub(crate) async fn begin(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
-        (self.untried, self.failed, self.states, self.fingerprints) = Default::default();
+        (self.untried, self.states, self.fingerprints) = Default::default();
         self.looked_up_at = crate::commands::wall_clock();
         self.untried.extend(first);
         let in_folder = self.question.part.is_none().then_some(Scope::Folder);
@@ -171,7 +164,6 @@ impl<'a> Cache<'a> {
                 summaries.retain(|summary| summary.witnesses.iter().all(exists));
                 self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
                 for summary in summaries.iter().take(MAX_LISTS_TRIED) {
-                    self.failed.extend(summary.failed_at.map(|at| ((scope, summary.list), at)));
                     if !self.untried.contains(&(scope, summary.list)) {
                         self.untried.push_back((scope, summary.list));
                     }
@@ -220,13 +212,16 @@ impl<'a> Cache<'a> {
             let entry = self.entry(ANSWER_KIND, state)?;
             let found = self.downloads.fresh_answer(&entry, &mut self.declined).await?;
             if let Some(crate::eval::Answer { reply, origin, .. }) = found {
-                let (ended_at, parts) = Manifest::end_and_parts_of(&reply);
-                if !self.holds(reply.status.is_ok().then_some(ended_at), &parts).await? {
+                let (start, parts) = Manifest::start_and_parts_of(&reply);
+                if !self.holds(reply.status.is_ok(), &start, &parts).await? {
                     continue;
                 }
                 if self.question.part.is_some() {
                     let Some(record) = self.host.record_of(entry.id).await? else { continue };
-                    self.part = Some(self.as_part(state, &reply, Some(&record))?);
+                    let mut part = self.as_part(state, &reply, Some(&record))?;
+                    // It was held against all failures that this lookup knows, but is no younger.
+                    part.start.at = start.at;
+                    self.part = Some(part);
                 }
                 self.answer = Some((entry.id, origin));
                 if let Some((list, inputs)) = self.latest.take()
@@ -250,7 +245,11 @@ impl<'a> Cache<'a> {
 
     /// Records the answer of a run, unless `conflicts` objects.
     pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
-        let Answer { reply, inputs, for_replay, doubt, unfit, .. } = answer;
+        let Answer { mut reply, inputs, for_replay, doubt, unfit, .. } = answer;
+        Manifest::set_start(&mut reply, self.start.clone());
+        if !reply.status.is_ok() {
+            self.announce_failure(inputs.clone()).await;
+        }
         if self.has_read_an_edit(&inputs) {
             self.states.clear();
         }

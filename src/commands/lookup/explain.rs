@@ -125,9 +125,8 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
         for (entry, is_exact) in cache.verdicts(state)?.into_iter().zip([true, false]) {
             let reply = entry.get_fresh().await?;
             let Some(verdict) = reply.as_ref().and_then(decode::<Verdict>) else { continue };
-            let passed_at = (is_exact && verdict.status == 0).then_some(verdict.recorded_at);
             if host.why_missing(verdict.output).await? == Some(NotHeld::Retracted)
-                || !cache.holds(passed_at, &verdict.parts).await?
+                || !cache.holds(verdict.status == 0, &verdict.start, &verdict.parts).await?
             {
                 continue;
             }

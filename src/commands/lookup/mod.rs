@@ -3,6 +3,7 @@
 pub(super) mod cache;
 pub(super) mod download;
 pub(crate) mod explain;
+pub(super) mod failures;
 pub(super) mod flaky;
 pub(super) mod turn;
 pub(super) mod verdict;

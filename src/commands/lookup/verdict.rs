@@ -9,7 +9,7 @@ use crate::commands::key::question::Question;
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::record::answer::Manifest;
 use crate::id::{ContentId, Digest};
-use crate::memo::refuted::UsedPart;
+use crate::memo::refuted::{Start, UsedPart};
 use crate::reply::{Reply, Status};
 
 /// The kind of their records.
@@ -29,6 +29,7 @@ pub(crate) struct Verdict {
     pub(crate) recorded_at: u64,
     /// The answers of its parts.
     pub(crate) parts: Vec<UsedPart>,
+    pub(crate) start: Start,
 }
 
 impl Verdict {
@@ -38,6 +39,7 @@ impl Verdict {
         output: ContentId,
         doubt: Option<Doubt>,
     ) -> Self {
+        let (start, parts) = Manifest::start_and_parts_of(reply);
         Self {
             status: if let Status::Exit(code) = reply.status { code } else { 1 },
             output,
@@ -45,7 +47,8 @@ impl Verdict {
             variables: question.variables.digest(),
             names: question.variables.names(),
             recorded_at: crate::node::unix_micros(),
-            parts: Manifest::parts_of(reply),
+            parts,
+            start,
         }
     }
 }

@@ -32,7 +32,7 @@ use self::running::Running;
 use self::shares::Shares;
 pub(crate) use self::stand_in::stand_in;
 pub(crate) use self::store::PartCache;
-use self::store::Store;
+use self::store::{Store, Unrecorded};
 use super::config::part::{PartKind, PartRule};
 use super::key::question::Question;
 use super::lookup::cache::{Before, Cache, Used};
@@ -299,9 +299,9 @@ impl<'a, 'w> Parts<'a, 'w> {
             return self.store.decline(question.line(), Unrecordable::Unwritable);
         }
         // A failed check is noted, so that a later success is known to be luck. Other failures
-        // only refute answers.
+        // only end passes.
         let is_unwanted = end.code != Some(0) && !question.is_check;
-        if is_unwanted && running.before.is_new() {
+        if is_unwanted && question.is_compiler() && running.before.is_new() {
             return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::Failed));
         }
         if let Some((rule, line)) = self.processes[self.current].rule
@@ -315,6 +315,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         }
         let End { code, has_crashed, .. } = end;
         let inner = self.parts_within(&running);
+        let failed_on = if code == Some(0) { None } else { running.with(|it| it.files_read()) };
         let has_flaky_part = !question.is_implicit() && self.store.flaky > running.flaky_before;
         let unfit = Unrecordable::of_comparable(has_crashed, has_flaky_part);
         let (reason, inputs) = match running.finish(end, share, self.writes, inner) {
@@ -330,14 +331,11 @@ impl<'a, 'w> Parts<'a, 'w> {
             Err(reason) => (reason, None),
         };
         // A signal counts too, since a script may have ended a test that hung.
-        if code != Some(0) {
-            self.store.note_failure(
-                &question,
-                running.before,
-                code.unwrap_or(1),
-                &reason,
-                inputs.as_ref(),
-            );
+        if let Some(read) = failed_on {
+            let failure = Unrecorded { status: code.unwrap_or(1), reason: &reason, inputs, read };
+            self.store.note_failure(&question, running.before, failure);
+        } else if !question.is_implicit() {
+            self.store.used.push(running.before.into_unrecorded_pass());
         }
         self.store.decline(question.line(), reason);
     }

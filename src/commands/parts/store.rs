@@ -37,6 +37,16 @@ pub(crate) struct PartCache {
     pub(crate) verified_percent: f64,
 }
 
+/// The failure of a part that has no answer.
+pub(super) struct Unrecorded<'a> {
+    pub(super) status: i32,
+    pub(super) reason: &'a Unrecordable,
+    /// All its inputs, if they are known.
+    pub(super) inputs: Option<Inputs>,
+    /// The files that it was seen to read.
+    pub(super) read: Inputs,
+}
+
 type Commit = JoinHandle<Committed>;
 
 struct Committed {
@@ -133,15 +143,22 @@ impl Store {
         &mut self,
         question: &Question,
         before: Before,
-        status: i32,
-        reason: &Unrecordable,
-        inputs: Option<&Inputs>,
+        failure: Unrecorded<'_>,
     ) {
+        let Unrecorded { status, reason, inputs, read } = failure;
         let host = self.cache.host.clone();
         let mut cache = Cache::new(&host, question);
         cache.resume(before);
         cache.downloads = self.downloads.clone();
-        let is_flaky = self.call(Box::pin(cache.note_unrecorded(status, reason, inputs)));
+        let is_flaky = self.call(Box::pin(async {
+            match &inputs {
+                Some(inputs) => cache.announce_failure(inputs.clone()).await,
+                // A script may have ended a test that hung.
+                None if reason.is_due_to_caller() && *reason != Unrecordable::Signal => {}
+                None => cache.announce_unrecorded_failure(read, reason).await,
+            }
+            cache.note_unrecorded(status, reason, inputs.as_ref()).await
+        }));
         self.flaky += usize::from(is_flaky == Some(true));
     }
 

@@ -17,6 +17,12 @@ pub(crate) enum Unreplayable {
     OldPart,
     #[error("it has passed with the same files, but has failed since")]
     Failed,
+    #[error("it has failed since it passed, and it is not known with which files")]
+    MayHaveFailed,
+    #[error("one of its parts has failed since it passed")]
+    FailedPart,
+    #[error("its answer is older than the refutations that this node keeps")]
+    BeyondHorizon,
     /// The file is neither as the command found it, nor generated. Or its directory is gone.
     #[error("a file that it writes was changed or removed: {}", .0.display())]
     Changed(PathBuf),

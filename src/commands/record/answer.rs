@@ -32,7 +32,7 @@ use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
 use crate::id::Digest;
-use crate::memo::refuted::UsedPart;
+use crate::memo::refuted::{Start, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::observe;
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
@@ -71,6 +71,8 @@ pub(crate) struct Manifest {
     /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
     ended_at: SystemTime,
     pub(crate) tools: OfTools,
+    /// Set when the answer is committed.
+    start: Start,
 }
 
 /// Why a replay failed.
@@ -149,6 +151,7 @@ impl Answer {
             parts: observed.parts,
             is_replayable: observed.always_runs.is_none(),
             ended_at: run.end,
+            start: Start::default(),
             tools: OfTools {
                 variables: observed.tool_variables,
                 hidden,
@@ -267,14 +270,21 @@ impl Manifest {
 
     /// The answers of a reply's parts.
     pub(crate) fn parts_of(reply: &Reply) -> Vec<UsedPart> {
-        Self::end_and_parts_of(reply).1
+        Self::start_and_parts_of(reply).1
     }
 
-    /// The same, with the end of its run in microseconds since 1970.
-    pub(crate) fn end_and_parts_of(reply: &Reply) -> (u64, Vec<UsedPart>) {
-        let Some((manifest, _)) = Self::with_data(reply) else { return (0, Vec::new()) };
-        let end = manifest.ended_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        (end.as_micros().try_into().unwrap_or(0), manifest.parts)
+    /// The same, with the start of its run.
+    pub(crate) fn start_and_parts_of(reply: &Reply) -> (Start, Vec<UsedPart>) {
+        Self::with_data(reply).map(|(it, _)| (it.start, it.parts)).unwrap_or_default()
+    }
+
+    pub(crate) fn set_start(reply: &mut Reply, start: Start) {
+        if let Some((manifest, _)) = Self::with_data(reply)
+            && let Ok(bytes) = postcard::to_stdvec(&Self { start, ..manifest })
+            && let [_, file] = &mut reply.files[..]
+        {
+            file.data = Payload::Inline(bytes.into());
+        }
     }
 
     /// The files that two runs have both written, with different contents.

@@ -123,6 +123,12 @@ impl Watcher<'_> {
         self.unrecordable.is_none()
     }
 
+    /// The files and directories as the command has found them, even if it has no answer.
+    pub(in crate::commands) fn files_read(&self) -> Inputs {
+        let files = self.accessed.iter().filter_map(|(path, it)| self.input_for(path, it));
+        files.chain(self.listing_inputs().unwrap_or_default().into_values()).collect()
+    }
+
     /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.
     pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
         let dirs = &self.question.dirs;

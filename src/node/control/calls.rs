@@ -17,14 +17,14 @@ use serde::de::DeserializeOwned;
 
 use super::protocol::{Call, CallError, Response};
 use crate::cassette::Selection;
-use crate::cassette::refutations::{Disagreement, Findings};
+use crate::cassette::refutations::{Disagreement, Findings, Statements};
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::gpu::Devices;
 use crate::fabric::Delay;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::membership::Role;
-use crate::message::{Subject, Topic};
+use crate::message::{ListHash, Subject, Topic};
 use crate::node::activity::ActivityCall;
 use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
 use crate::node::fleet::machines::Machine;
@@ -187,8 +187,16 @@ macro_rules! trust {
     };
 }
 
-pub(crate) fn refutations(topics: Vec<Topic>, accept: Option<Accept>) -> Typed<Vec<Disagreement>> {
-    trust!(TrustCall::Refutations(topics, accept), TrustResponse::Disagreements(all) => all)
+pub(crate) fn refutations(topics: Vec<Topic>, accept: Option<Accept>) -> Typed<Statements> {
+    trust!(TrustCall::Refutations(topics, accept), TrustResponse::Statements(all) => all)
+}
+
+pub(crate) fn fail(subject: Subject, list: ListHash) -> Typed<()> {
+    trust!(TrustCall::Fail(subject, list), TrustResponse::Signed => ())
+}
+
+pub(crate) fn unknown_labels(accept: Option<Accept>) -> Typed<Vec<Label>> {
+    trust!(TrustCall::UnknownLabels(accept), TrustResponse::UnknownLabels(labels) => labels)
 }
 
 pub(crate) fn disagreements() -> Typed<Vec<Disagreement>> {

@@ -20,13 +20,25 @@ use crate::request::Label;
 const MAGIC: [u8; 5] = *b"\0ref:";
 
 /// What one lookup asks about: a command with its variables, or one answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub(crate) struct Topic([u8; 16]);
 
 impl Topic {
     /// A hash, because all nodes learn it, and an id would let them fetch the answer.
     pub(crate) fn of(id: ContentId) -> Self {
         Self(padded(&blake3::derive_key("evalmesh 2026-12-29 refuted v1", id.as_bytes())))
+    }
+
+    /// The same topic in a namespace.
+    pub(crate) fn within(self, scope: &str) -> Self {
+        Self::of(ContentId::of(&[&self.0, scope.as_bytes()].concat()))
+    }
+
+    /// A short name for one node's statements about it.
+    pub(crate) fn signed_by(self, node: NodeId) -> u64 {
+        Digest::of(&[&self.0[..], node.as_bytes()].concat()).fingerprint()
     }
 
     /// The first and the last id of its subjects.
@@ -48,6 +60,17 @@ impl Subject {
         Self { topic, state: padded(hash.as_bytes()) }
     }
 
+    /// The state of a failure has two halves, since not all who compare it know the variables.
+    pub(crate) fn of_failure(topic: Topic, files: Digest, with_variables: Digest) -> Self {
+        let halves =
+            [files, with_variables].map(|it| padded::<8>(&Self::in_state(topic, it).state));
+        Self { topic, state: padded(halves.as_flattened()) }
+    }
+
+    pub(crate) fn has_files_of(self, failure: Self) -> bool {
+        self.state[..8] == failure.state[..8]
+    }
+
     pub(crate) fn topic(self) -> Topic {
         self.topic
     }
@@ -60,6 +83,20 @@ impl Subject {
         ContentId::from_bytes(padded([self.topic.0, self.state].as_flattened()))
     }
 }
+
+/// Names and certifies the list of a failure's inputs. The default names none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct ListHash(pub(crate) [u8; 20]);
+
+impl ListHash {
+    pub(crate) fn of(list: Digest) -> Self {
+        Self(padded(list.as_bytes()))
+    }
+}
+
+/// A hash of a label, or zeros for none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LabelHash([u8; 6]);
 
 /// What a refutation says of its subject. The numbers are part of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +112,8 @@ pub(crate) enum Finding {
     /// As `Outdated`, but it says nothing about other states of the same files. An early failure,
     /// for example, has few inputs, which many versions of the sources share.
     OutdatedAlone = 5,
+    /// A run has failed, whether it knew of a pass or not; see `commands/lookup/failures`.
+    Failed = 6,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,9 +125,9 @@ pub(crate) struct Refutation {
     pub(crate) at: u64,
     /// For `Cleared`: whether that holds for the refutations of all, and not only the signer's.
     pub(crate) of_anybody: bool,
-    /// A hash of the signer's label, or zeros. The fleet forgets the label of a short-lived member,
-    /// and that must not revive what it has refuted.
-    label: [u8; 6],
+    /// The signer's label. The fleet forgets that of a short-lived member, and that must not revive
+    /// what it has refuted.
+    pub(crate) label: LabelHash,
     /// The start of the id of the node on which the command ended in the other way.
     other: [u8; 8],
     /// The start of the name of the command's program.
@@ -111,8 +150,18 @@ impl Refutation {
         }
     }
 
+    /// A failure has its list in place of the other node and the program.
+    pub(crate) fn with_list(self, label: Option<Label>, list: ListHash) -> Self {
+        let (other, program) = list.0.split_at(self.other.len());
+        Self { label: hash(label), other: padded(other), program: padded(program), ..self }
+    }
+
+    pub(crate) fn list(&self) -> ListHash {
+        ListHash(padded(&[&self.other[..], &self.program].concat()))
+    }
+
     pub(crate) fn sign(&self, signer: &dyn Signer) -> Retraction {
-        let parts = [&MAGIC[..], &[self.finding as u8], &self.label, &self.other, &self.program];
+        let parts = [&MAGIC[..], &[self.finding as u8], &self.label.0, &self.other, &self.program];
         let statement = Digest::from_bytes(padded(&parts.concat()));
         Retraction::sign(signer, (self.subject.id(), statement), self.at, self.of_anybody)
     }
@@ -124,14 +173,14 @@ impl Refutation {
         let (label, rest) = rest.split_first_chunk()?;
         let (other, program) = rest.split_first_chunk()?;
         let (topic, state) = retraction.id.as_bytes().split_first_chunk()?;
-        let findings = [Outdated, Flaky, Reported, Cleared, OutdatedAlone];
+        let findings = [Outdated, Flaky, Reported, Cleared, OutdatedAlone, Failed];
         Some(Self {
             by: retraction.by,
             subject: Subject { topic: Topic(*topic), state: padded(state) },
             finding: findings.into_iter().find(|finding| *finding as u8 == *number)?,
             at: retraction.until,
             of_anybody: retraction.of_anybody,
-            label: *label,
+            label: LabelHash(*label),
             other: *other,
             program: padded(program),
         })
@@ -168,8 +217,8 @@ impl Refutation {
     }
 }
 
-fn hash(label: Option<Label>) -> [u8; 6] {
-    label.map_or([0; 6], |label| padded(Digest::of(label.as_bytes()).as_bytes()))
+fn hash(label: Option<Label>) -> LabelHash {
+    LabelHash(label.map_or([0; 6], |label| padded(Digest::of(label.as_bytes()).as_bytes())))
 }
 
 /// The first `N` bytes, filled up with zeros.

@@ -1,6 +1,8 @@
 //! Refutations and labels. The test of each project ends as a file says that is no input, as bad
 //! memory or a poisoned toolchain would be none.
 
+mod failures;
+
 use super::*;
 
 const TEST: [&str; 2] = ["sh", "test.sh"];

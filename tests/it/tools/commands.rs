@@ -188,6 +188,32 @@ async fn a_command_really_runs_for_a_refresh_a_sample_and_a_tool_with_effects() 
 }
 
 #[tokio::test]
+async fn a_failure_of_its_command_ends_the_answer_of_a_tool() {
+    let line = ["sh", "-c", "cat source; . ./state"];
+    // In a namespace, the pass is out of the failure's sight.
+    for is_seen in [true, false] {
+        let host = in_memory();
+        let own = if is_seen { host.clone() } else { host.scope("own".parse().expect("a name")) };
+        let files = [("evalmesh.toml", "ignore = ['state']"), ("state", "true")];
+        let project = Project::new(&own, &files);
+        for version in ["1", "2"] {
+            project.write("source", version);
+            assert_eq!(project.passes(&line).await, (true, true));
+        }
+        project.write("state", "exit 1");
+        let fresh = runner(&host, project.dir.path()).with(Policy::WriteOnly);
+        assert_ne!(fresh.call(&words(&line)).await.expect("an answer").value.0, 0);
+        project.write("state", "true");
+        assert_eq!(project.passes(&line).await, (true, true), "{is_seen}");
+        // That call has changed one of its own dependencies, so it was not cached.
+        project.call(&line).await;
+        assert_eq!(project.passes(&line).await, (true, is_seen), "flaky, or cached again");
+        project.write("source", "1");
+        assert_eq!(project.passes(&line).await, (true, false), "{is_seen}");
+    }
+}
+
+#[tokio::test]
 async fn given_variables_count_and_a_given_path_finds_the_program() {
     let project = Project::new(&in_memory(), &[("term.sh", "echo $TERM")]);
     for term in ["a", "b"] {

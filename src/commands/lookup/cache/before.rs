@@ -8,12 +8,14 @@ use std::time::{Duration, SystemTime};
 use super::{Cache, Fingerprints, State};
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::id::Digest;
+use crate::memo::refuted::{Start, UsedPart};
 
 /// The end of a part's lookup, kept until its run is committed.
 pub(crate) struct Before {
     states: Vec<State>,
     fingerprints: Fingerprints,
     looked_up_at: SystemTime,
+    start: Start,
     pub(crate) was_refuted: bool,
 }
 
@@ -22,19 +24,25 @@ impl Before {
     pub(crate) fn is_new(&self) -> bool {
         self.states.is_empty()
     }
+
+    /// How a command names a part that has passed, but has no answer of its own.
+    pub(crate) fn into_unrecorded_pass(self) -> UsedPart {
+        UsedPart { has_passed: true, start: self.start, ..UsedPart::default() }
+    }
 }
 
 impl Cache<'_> {
     pub(crate) fn suspend(self) -> Before {
         let was_refuted = self.was_refuted();
-        let Self { states, fingerprints, looked_up_at, .. } = self;
-        Before { states, fingerprints, looked_up_at, was_refuted }
+        let Self { states, fingerprints, looked_up_at, start, .. } = self;
+        Before { states, fingerprints, looked_up_at, start, was_refuted }
     }
 
     pub(crate) fn resume(&mut self, before: Before) {
         self.states = before.states;
         self.fingerprints = before.fingerprints;
         self.looked_up_at = before.looked_up_at;
+        self.start = before.start;
     }
 
     /// Whether a run has found one of its inputs otherwise than the lookup did.

@@ -2,24 +2,22 @@
 //!
 //! Invariant: a success is recorded unless the command has failed in the same state, and a failure
 //! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
-//! and the fleet is told.
-
-use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
+//! and the fleet is told. The passes that a failure does not see are left to `lookup/failures`.
 
 use super::{ANSWER_KIND, Cache, Scope, State};
-use crate::commands::key::input::Inputs;
+use crate::commands::key::input::{Inputs, Kind};
+use crate::commands::key::variables::is_secret;
+use crate::commands::lookup::failures::{self, Comparison, Environment};
 use crate::commands::lookup::flaky::is_same_failure;
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
-use crate::commands::record::answer::Manifest;
+use crate::commands::record::answer::{Manifest, input_of_failures};
 use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, NodeId};
 use crate::memo::FLAKY;
-use crate::memo::entry::{self, Entry, Key};
-use crate::memo::refuted::{self, UsedPart};
+use crate::memo::entry::{self, Key};
+use crate::memo::refuted::{self, Start, UsedPart};
 use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::{Findings, OPEN_FOR};
@@ -28,21 +26,9 @@ use crate::record::{Evaluated, Record, Trace};
 use crate::reply::{Reply, Status};
 use crate::request::Terms;
 
-/// The kind of the marker for a command's first failure in a state. Like a refutation, it stands
-/// in the way for a limited time.
+/// The kind of the marker that has the output of a command's first failure in a state, for the next
+/// run to compare with. Like a refutation, it stands in the way for a limited time.
 const FAILED_ONCE: &str = "command-failed";
-
-/// The kind of the entry of a [`LastFailure`].
-const FAILED_LAST: &str = "command-failed-last";
-
-/// The last failure in a state, on any kind of terminal.
-#[derive(Serialize, Deserialize)]
-struct LastFailure {
-    /// In microseconds since 1970.
-    at: u64,
-    /// Until a run that knew of it has passed, no pass counts, whatever the clocks say.
-    has_passed_since: bool,
-}
 
 /// What earlier runs say about a new one.
 #[derive(Default)]
@@ -71,7 +57,10 @@ impl Cache<'_> {
     /// whole lookup, since its signer may not have known all lists.
     pub(super) async fn load_refutations(&mut self) -> Result<(), EvalError> {
         self.declined.take_if(|reason| *reason == Unreplayable::Failed);
-        self.refuted = self.host.refuted(vec![self.topic()?]).await?;
+        let of_failures = Topic::of(ContentId::of(self.question.key_of_failures().as_bytes()));
+        self.start = Start::new(of_failures, self.host.now());
+        self.refuted = self.host.refuted(self.topics()?).await?;
+        self.start.learn(&self.refuted);
         if !self.refuted.is_empty() {
             let untried = self.untried.clone();
             while self.next_state().await?.is_some() {}
@@ -93,7 +82,7 @@ impl Cache<'_> {
     /// Whether a run has ever contradicted a pass on these inputs.
     pub(crate) fn was_refuted(&self) -> bool {
         let of_passes: Vec<_> =
-            self.states.iter().filter(|it| it.read.is_none()).copied().collect();
+            self.states.iter().filter(|it| !it.is_of_failure).copied().collect();
         let is_refuted = |subject| self.refuted.times_of(subject).next().is_some();
         self.is_flaky()
             || self.declined == Some(Unreplayable::Failed)
@@ -110,70 +99,112 @@ impl Cache<'_> {
         let subject = Subject::in_state(self.topic()?, state.digest);
         let answer = reply.status.is_ok().then_some(self.entry(ANSWER_KIND, state)?.id);
         Ok(UsedPart {
+            has_passed: reply.status.is_ok(),
             answer,
             is_compiler: self.question.is_compiler(),
-            subject,
+            subject: Some(subject),
+            start: self.start.clone(),
             earlier: self.refuted.times_of(subject).collect(),
             replayed_from: replayed.map(|it| Producer { node: it.producer, label: it.label() }),
             made_at: replayed.map(Record::made_at),
         })
     }
 
-    /// Whether an answer or verdict that the lookup has found holds. `parts` are those of its run.
+    /// Whether an answer or verdict that the lookup has found holds. The arguments are of its run.
     pub(crate) async fn holds(
         &mut self,
-        passed_at: Option<u64>,
+        has_passed: bool,
+        start: &Start,
         parts: &[UsedPart],
     ) -> Result<bool, EvalError> {
-        if self.host.is_any_refuted(parts).await? {
-            self.declined.get_or_insert(Unreplayable::RefutedPart);
-            return Ok(false);
-        }
-        if !self.host.accepts_all(parts).await? {
-            self.declined.get_or_insert(Unreplayable::ForeignPart);
-            return Ok(false);
-        }
-        let earliest = Terms::earliest(self.host.now(), self.host.age_limit());
-        if parts.iter().any(|it| !it.is_compiler && it.made_at.is_some_and(|at| at < earliest)) {
-            self.declined.get_or_insert(Unreplayable::OldPart);
-            return Ok(false);
-        }
-        let Some(passed_at) = passed_at else {
+        match Box::pin(self.objection(has_passed, start, parts)).await? {
             // Beside a pass, a failure is not replayed either. A run refutes one of the two.
-            return Ok(self.declined != Some(Unreplayable::Failed));
-        };
-        let has_failed = self.has_failed_since(passed_at).await?;
-        if has_failed {
-            self.declined = Some(Unreplayable::Failed);
-        }
-        Ok(!has_failed)
-    }
-
-    /// Whether a run has failed on the inputs as they are. It has not refuted a pass that was out
-    /// of its reach, or that it did not accept.
-    async fn has_failed_since(&mut self, passed_at: u64) -> Result<bool, EvalError> {
-        let now = self.host.now();
-        for (list, failed_at) in self.failed.clone() {
-            if Duration::from_micros(now.saturating_sub(failed_at)) < OPEN_FOR
-                && let Some((state, _)) = self.state_of_list(list).await?
-                && let Some(failure) = self.last_failure(state).await?
-                && (!failure.has_passed_since || (passed_at..=now).contains(&failure.at))
-            {
-                return Ok(true);
-            }
+            None => return Ok(has_passed || self.declined != Some(Unreplayable::Failed)),
+            // A verdict for other variables explains nothing.
+            Some(_) if start.topic != self.start.topic => {}
+            Some(Unreplayable::Failed) => self.declined = Some(Unreplayable::Failed),
+            Some(reason) => _ = self.declined.get_or_insert(reason),
         }
         Ok(false)
     }
 
-    async fn last_failure(&self, state: State) -> Result<Option<LastFailure>, EvalError> {
-        let found = self.failed_last(state)?.get_unless_older(OPEN_FOR, true).await?;
-        Ok(found.as_ref().and_then(entry::decode))
+    async fn objection(
+        &self,
+        has_passed: bool,
+        start: &Start,
+        parts: &[UsedPart],
+    ) -> Result<Option<Unreplayable>, EvalError> {
+        let starts = || parts.iter().map(|part| &part.start).chain([start]);
+        let refuted = if parts.is_empty() && start.topic == self.start.topic {
+            &self.refuted
+        } else {
+            let mut topics: Vec<_> = starts().flat_map(|it| it.topics(self.host)).collect();
+            topics.dedup();
+            topics.extend(parts.iter().filter_map(|part| part.subject).map(Subject::topic));
+            &self.host.refuted(topics).await?
+        };
+        let mut comparison = Comparison::new(self.host, &self.question.dirs, refuted);
+        let environment = Environment::of(self.question);
+        // This comes first, since only this reason makes all parts run.
+        if has_passed
+            && let Some(reason) =
+                comparison.objection(start, &self.fingerprints, environment).await?
+        {
+            return Ok(Some(reason));
+        }
+        if starts().any(|it| refuted.may_have_dropped(it)) {
+            return Ok(Some(Unreplayable::BeyondHorizon));
+        }
+        if parts.iter().any(|part| refuted.has_part(part)) {
+            return Ok(Some(Unreplayable::RefutedPart));
+        }
+        if !self.host.accepts_all(parts).await? {
+            return Ok(Some(Unreplayable::ForeignPart));
+        }
+        let earliest = Terms::earliest(self.host.now(), self.host.age_limit());
+        for part in parts.iter().filter(|it| !it.is_compiler) {
+            if part.made_at.is_some_and(|at| at < earliest) {
+                return Ok(Some(Unreplayable::OldPart));
+            }
+            if comparison.objects_to_part(part).await? {
+                return Ok(Some(Unreplayable::FailedPart));
+            }
+        }
+        Ok(None)
     }
 
-    /// Refutations do not renew this key, or they would revive the passes of other versions.
-    fn failed_last(&self, state: State) -> Result<Entry<'_>, EvalError> {
-        let key = Key::new("failed").and(state.read.unwrap_or(state.digest));
-        self.host.entry(FAILED_LAST, key.and(self.question.variables.digest()).finish())
+    /// Tells the fleet that the command has failed with these inputs. A compiler's failures are too
+    /// many, as in `configure`, and the command around it tells of its own.
+    pub(crate) async fn announce_failure(&self, mut inputs: Inputs) {
+        if self.question.is_compiler() {
+            return;
+        }
+        inputs.remove(&input_of_failures());
+        let announce = failures::announce(self.host, self.question, &self.start, &inputs);
+        // On a full disk the statement holds nonetheless, and the run may yet refute a pass.
+        if let Err(error) = Box::pin(announce).await {
+            tracing::debug!(%error, "a failure is not saved");
+        }
+    }
+
+    /// The same for a run that has no answer. `read` has the files that it was seen to read.
+    pub(crate) async fn announce_unrecorded_failure(&self, mut read: Inputs, why: &Unrecordable) {
+        // After Ctrl-C, it may not have reached the files that tell this version from others.
+        if why.is_disturbance() {
+            let known = self.fingerprints.iter().filter(|(input, _)| input.kind == Kind::State);
+            for (input, fingerprint) in known.filter(|(input, _)| !input.is_outside()) {
+                read.entry(input.clone()).or_insert(*fingerprint);
+            }
+        }
+        // What no cached run has read outside the project, such as `/etc/hosts`, excuses nothing.
+        read.retain(|input, _| !input.is_outside() || self.fingerprints.contains_key(input));
+        for (name, value) in &self.question.env {
+            if is_secret(name) && !value.is_empty() {
+                let secret = memchr::memmem::Finder::new(value.as_encoded_bytes());
+                read.retain(|input, _| secret.find(&input.name).is_none());
+            }
+        }
+        self.announce_failure(read).await;
     }
 
     /// Succeeds if a run's reply may be recorded. `own` has the states of its verdict and answer.
@@ -193,21 +224,11 @@ impl Cache<'_> {
             return Err(Unrecordable::Flaky);
         }
         if reply.status.is_ok() {
-            for &state in states.iter().filter(|state| state.read.is_some()) {
-                if let Some(LastFailure { at, has_passed_since: false }) =
-                    self.last_failure(state).await?
-                {
-                    let failure = LastFailure { at, has_passed_since: true };
-                    self.failed_last(state)?.put_as_latest(entry::encode(&failure)).await?;
-                }
-            }
             return Ok(());
         }
-        self.outdate_passes(&states, own, reply).await?;
+        self.outdate_passes(&states, reply).await?;
         if let Some(state) = own.last() {
             self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
-            let failure = LastFailure { at: self.host.now(), has_passed_since: false };
-            self.failed_last(*state)?.put_as_latest(entry::encode(&failure)).await?;
         }
         if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
     }
@@ -235,7 +256,7 @@ impl Cache<'_> {
             }
         }
         if code != 0 && !self.is_flaky() {
-            self.outdate_passes(&states, &[], &reply).await?;
+            self.outdate_passes(&states, &reply).await?;
         }
         Ok(false)
     }
@@ -246,7 +267,7 @@ impl Cache<'_> {
             self.entry(FAILED_ONCE, *state)?.retract().await?;
         }
         let mut subjects = self.subjects(&self.states)?;
-        subjects.extend(parts.iter().map(|part| part.subject));
+        subjects.extend(parts.iter().filter_map(|part| part.subject));
         self.host.call_if_known(calls::clear_refutations(subjects)).await?;
         self.reload(&[]).await
     }
@@ -254,7 +275,7 @@ impl Cache<'_> {
     /// Asks again for the refutations of the lookup's states and of these.
     async fn reload(&mut self, more: &[State]) -> Result<(), EvalError> {
         let subjects = self.subjects(&[&self.states, more].concat())?;
-        self.refuted = self.host.refuted(vec![self.topic()?]).await?.among(&subjects);
+        self.refuted = self.host.refuted(self.topics()?).await?.among(&subjects);
         Ok(())
     }
 
@@ -382,40 +403,15 @@ impl Cache<'_> {
         Ok(true)
     }
 
-    /// Ends the passes after a failure that need not be the command's fault: it may act on its kind
-    /// of terminal, or something may have disturbed it. That costs one more run.
-    async fn outdate_passes(
-        &mut self,
-        states: &[State],
-        own: &[State],
-        reply: &Reply,
-    ) -> Result<(), EvalError> {
-        let mut subjects = self.contradicted_verdicts(states, reply, Finding::Outdated).await?;
-        let unseen = self.states_of_unseen_passes(states, own).await?;
-        subjects.extend(self.subjects(&unseen)?.into_iter().map(|it| (it, Finding::OutdatedAlone)));
+    /// Refutes the passes that it sees, and their tests, after a failure that need not be the
+    /// command's fault: it may act on its kind of terminal, or something may have disturbed it.
+    async fn outdate_passes(&mut self, states: &[State], reply: &Reply) -> Result<(), EvalError> {
+        let subjects = self.contradicted_verdicts(states, reply, Finding::Outdated).await?;
         if !subjects.is_empty() {
             let other = self.host.id().await?;
             self.refute(states, Findings { subjects, other, program: String::new() }).await?;
         }
         Ok(())
-    }
-
-    /// A node with a label cannot see the passes of other members, who accept its failure. These
-    /// are the states under which they may have one.
-    async fn states_of_unseen_passes(
-        &self,
-        states: &[State],
-        own: &[State],
-    ) -> Result<Vec<State>, EvalError> {
-        let labels = self.host.call_if_known(calls::usable_labels()).await?.unwrap_or_default();
-        if self.question.is_compiler() || !matches!(labels[..], [Some(_)]) {
-            return Ok(Vec::new());
-        }
-        let is_of_pass = |it: &&State| it.scope == Scope::Shared && it.read.is_none();
-        // No index may have the list of a pass that has read the same as this failure.
-        let shared = own.iter().filter(|it| it.scope == Scope::Shared);
-        let unlisted = shared.filter_map(|it| Some(State { digest: it.read?, read: None, ..*it }));
-        Ok(states.iter().filter(is_of_pass).copied().chain(unlisted).collect())
     }
 
     /// The states whose verdicts say the opposite, with the answers and the tests of these.
@@ -433,7 +429,7 @@ impl Cache<'_> {
                 // The test that has failed here may be another part there, as its binary differs.
                 let tests =
                     verdict.parts.iter().filter(|it| !it.is_compiler && verdict.status == 0);
-                subjects.extend(tests.map(|part| (part.subject, Finding::Outdated)));
+                subjects.extend(tests.filter_map(|part| Some((part.subject?, Finding::Outdated))));
             }
         }
         Ok(subjects)
@@ -460,6 +456,11 @@ impl Cache<'_> {
         let key =
             Key::new("topic").and(self.key(Scope::Shared)).and(self.question.variables.digest());
         Ok(Topic::of(self.host.entry(FLAKY, key.finish())?.id))
+    }
+
+    /// That, and those of its failures.
+    fn topics(&self) -> Result<Vec<Topic>, EvalError> {
+        Ok(self.start.topics(self.host).into_iter().chain([self.topic()?]).collect())
     }
 
     fn subjects(&self, states: &[State]) -> Result<Vec<Subject>, EvalError> {

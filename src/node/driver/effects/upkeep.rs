@@ -19,11 +19,15 @@ use crate::request::Label;
 pub(super) fn check_retractions(
     effects: &NodeEffects,
     from: PeerConnection,
-    page: Vec<Retraction>,
+    mut page: Vec<Retraction>,
     members: Arc<Members>,
 ) {
     let (cassette, verifier) = (effects.cassette(), Arc::clone(&effects.verifier));
-    let check = move || Some(cassette.accept_retractions(from.0, page, &members, &*verifier));
+    let now = effects.node.unix_micros();
+    let check = move || {
+        cassette.drop_postdated(&mut page, now);
+        Some(cassette.accept_retractions(from.0, page, &members, &*verifier))
+    };
     run(effects, check, move |checked| {
         ExtendedInput::RetractionsChecked(from, checked.unwrap_or(CheckedRetractions::Failed))
     });
