@@ -107,6 +107,15 @@ pub(super) fn resolve(text: &str, data: &DataDir) -> Result<NodeId, Failure> {
         .map_err(|error| Failure::new(exit::USAGE, error.to_string(), error.hint()))
 }
 
+/// A mistyped label would silently act like `own`.
+#[cfg(unix)]
+pub(super) async fn warn_of_unknown_labels(host: &Host) {
+    // The lookup reports a node that fails or is too old.
+    for label in host.call(calls::unknown_labels(host.accepted())).await.unwrap_or_default() {
+        super::note!("evalmesh: `accept` names the label {label}, which no member has");
+    }
+}
+
 /// The value of `--accept`, whose names are not resolved yet.
 #[derive(Debug, Clone)]
 pub(super) struct Whose(String);

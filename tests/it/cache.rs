@@ -23,7 +23,7 @@ pub(crate) struct Cache {
 pub(crate) struct Answer {
     pub(crate) status: u16,
     head: String,
-    body: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 impl Answer {
@@ -55,7 +55,10 @@ impl Cache {
     pub(crate) fn of(node: &Up, more: &[&str]) -> Self {
         let output = evalmesh(&[&["cache", "--data", &node.data], more].concat());
         assert!(output.status.success(), "{}", text(&output.stderr));
-        let told = text(&output.stdout);
+        Self::from_output(&text(&output.stdout))
+    }
+
+    pub(crate) fn from_output(told: &str) -> Self {
         let word = |name: &str| {
             let line = told.lines().find_map(|line| line.strip_prefix(name));
             line.expect("it is printed").trim().to_owned()

@@ -2,6 +2,7 @@
 
 import json
 import time
+from pathlib import Path
 
 from harness import KEY, PATIENCE, Case, ask, finish, pausing
 
@@ -15,11 +16,7 @@ class Fleet(Case):
         invitation = self.evalmesh("invite", "--uses", NODES, "--data", nodes[0])
         for node in nodes[1:]:
             self.evalmesh("join", "--data", node, stdin=invitation)
-        deadline = time.monotonic() + PATIENCE
-        for node in nodes:
-            while self.alive_peers(node) < NODES - 1:
-                self.assertLess(time.monotonic(), deadline, "the nodes do not find each other")
-                time.sleep(0.1)
+        self.wait_for_all(nodes)
 
         proxies = [self.standing("--data", node) for node in nodes]
         request = ask("a planted prompt", stream=True)
@@ -40,6 +37,35 @@ class Fleet(Case):
         # The search does find what the nodes store.
         holders = {name.split("/")[0] for name in self.files_with("Grüezi")}
         self.assertEqual(len(holders), NODES)
+
+    def test_a_label_keeps_the_answers_of_other_members_out(self) -> None:
+        nodes = [self.home / name for name in ("rogue", "desk", "main")]
+        nodes[1].mkdir(mode=0o700)
+        (nodes[1] / "config.toml").write_text('accept = "own,label:ci"')
+        for node, options in zip(nodes[1:], ([], ["--label", "ci"]), strict=True):
+            invitation = self.evalmesh("invite", *options, "--data", nodes[0])
+            self.evalmesh("join", "--data", node, stdin=invitation)
+        self.wait_for_all(nodes)
+        rogue, desk, main = (self.standing("--data", node) for node in nodes)
+        for proxy, prompt, calls in [
+            (rogue, "one", 1),
+            (main, "one", 2),
+            (desk, "one", 2),
+            (rogue, "two", 3),
+            (desk, "two", 4),
+            (main, "three", 5),
+            (rogue, "three", 5),
+        ]:
+            self.assertEqual(proxy.post(ask(prompt)).status, 200)
+            self.assert_calls(calls)
+        self.assertEqual(desk.post(ask("one")).body, main.post(ask("one")).body)
+
+    def wait_for_all(self, nodes: list[Path]) -> None:
+        deadline = time.monotonic() + PATIENCE
+        for node in nodes:
+            while self.alive_peers(node) < len(nodes) - 1:
+                self.assertLess(time.monotonic(), deadline, "the nodes do not find each other")
+                time.sleep(0.1)
 
     def alive_peers(self, node: object) -> int:
         peers = json.loads(self.evalmesh("status", "--format", "json", "--data", node))["peers"]

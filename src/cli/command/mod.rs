@@ -25,7 +25,7 @@ use std::time::Duration;
 use self::text::{one_line, summary};
 use self::unobserved::Unobserved;
 use super::map_job::{JobArgs, Skipped};
-use super::names::Names;
+use super::names::{Names, warn_of_unknown_labels};
 use super::node_args::NodeArgs;
 use super::{Failure, exit, logging, note, print_text, runtime};
 use crate::commands;
@@ -205,6 +205,9 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
         let host = options.host(&host, accept, &data_dir)?;
+        if job.is_none() && (is_verbose || options.explain || host.accepted().is_some()) {
+            warn_of_unknown_labels(&host).await;
+        }
         if options.explain {
             return print_explanation(&host, &data_dir, &question).await;
         }

@@ -4,6 +4,7 @@
 mod failures;
 
 use super::*;
+use crate::cache::Cache;
 
 const TEST: [&str; 2] = ["sh", "test.sh"];
 const CI: [&str; 4] = ["--label", "ci", "--member-for", "1d"];
@@ -478,4 +479,35 @@ fn a_label_covers_only_later_answers_and_is_not_passed_on() {
     wait_for("its answer", || founder.is_green(&["--accept", "label:ci"]));
     assert!(!founder.is_green(&["--accept", "label:release"]));
     assert!(founder.test(&["--accept", "label:C I"]).told.contains("a label has"));
+}
+
+#[test]
+fn a_label_that_no_member_has_gets_a_warning() {
+    let (desk, runner) = (Machine::new("accept = 'own,label:cl'"), Machine::new(""));
+    runner.join(&desk, &CI);
+    let warning = "the label cl, which no member has";
+    assert!(desk.behaves("true").test(&[]).told.contains(warning));
+    assert!(desk.attempt(&["ran"], &TEST).told.contains(warning));
+    assert!(desk.attempt(&["doctor"], &[]).out.contains(warning));
+    assert!(desk.attempt(&["run", "--accept", "label:cl"], &TEST).told.contains(warning));
+    assert_eq!(desk.attempt(&["run", "--accept", "label:ci"], &TEST).told, "");
+}
+
+#[test]
+fn the_build_cache_serves_only_values_with_the_accepted_label() {
+    let [desk, rogue] = office(["accept = 'own,label:ci'", ""]);
+    let runner = Machine::new("");
+    runner.join(&desk, &CI);
+    let [on_desk, on_rogue, on_runner] =
+        [&desk, &rogue, &runner].map(|it| Cache::from_output(&it.ok(&["cache"]).0));
+    assert_eq!(on_rogue.put("/key", b"before"), 200);
+    runner.wait_for_peers(2);
+    assert_eq!([&on_desk, &on_runner].map(|it| it.get("/key").status), [404; 2]);
+    assert_eq!(on_runner.put("/key", b"right"), 200);
+    wait_for("the value", || on_desk.get("/key").body == b"right");
+    assert_eq!(on_rogue.put("/key", b"after"), 409);
+    for (machine, cache) in [(&desk, &on_desk), (&runner, &on_runner)] {
+        machine.wait_for_peers(2);
+        assert_eq!(cache.get("/key").body, b"right");
+    }
 }

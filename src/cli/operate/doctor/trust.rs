@@ -24,6 +24,10 @@ pub(super) async fn check(findings: &mut Findings, node: &Host, names: &Names) {
             findings.warn("label", what, "join with a new invitation");
         }
     }
+    for label in node.call(calls::unknown_labels(None)).await.unwrap_or_default() {
+        let what = format!("`accept` names the label {label}, which no member has");
+        findings.warn("accept", what, "`evalmesh peers` shows the labels");
+    }
     let counts = Disagreement::count_by_node(&node.disagreements().await.unwrap_or_default());
     for (member, count) in suspects(&counts) {
         let what =
