@@ -29,6 +29,8 @@ pub(crate) struct Statements {
     pub(crate) disagreements: Vec<Disagreement>,
     /// Newest first.
     pub(crate) failures: Vec<FailedRun>,
+    /// The failures that do not count for the caller, newest first.
+    pub(crate) unaccepted: Vec<FailedRun>,
     /// The node may have dropped statements up to this time, of any topic.
     pub(crate) horizon: Option<u64>,
 }
@@ -123,12 +125,17 @@ impl Refutations {
         Statements {
             disagreements: self.counting_for(accept),
             failures: self.failures_for(accept),
+            unaccepted: self.failures_where(|it| !self.counts(it, accept)),
             horizon: horizons.map(|it| it.at).max(),
         }
     }
 
     fn failures_for(&self, accept: &Accept) -> Vec<FailedRun> {
-        let counts = |it: &&Refutation| it.finding == Finding::Failed && self.counts(it, accept);
+        self.failures_where(|it| self.counts(it, accept))
+    }
+
+    fn failures_where(&self, is_wanted: impl Fn(&Refutation) -> bool) -> Vec<FailedRun> {
+        let counts = |it: &&Refutation| it.finding == Finding::Failed && is_wanted(it);
         let mut counting: Vec<_> = self.all.iter().filter(counts).collect();
         counting.sort_by_key(|it| std::cmp::Reverse(it.at));
         let mut told = BTreeMap::<Topic, usize>::new();

@@ -172,6 +172,11 @@ impl Cassette {
         page.retain(|it| !set.is_postdated_flood(it, now.saturating_add(CLOCK_MARGIN_MICROS)));
     }
 
+    /// Whether this retraction would be new here.
+    pub(crate) fn lacks_retraction(&self, retraction: &Retraction) -> bool {
+        self.inner.retractions.read().lacks(retraction)
+    }
+
     /// Stores those of a peer's retractions that are new and authorized.
     pub(crate) fn accept_retractions(
         &self,

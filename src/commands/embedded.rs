@@ -218,9 +218,13 @@ async fn is_void(
     let (start, _) = Manifest::start_and_parts_of(&reply);
     let refuted = host.refuted(start.topics(host).into()).await?;
     let mut comparison = Comparison::new(host, dirs, &refuted);
+    let inputs: Vec<_> = read.keys().cloned().collect();
     Ok(refuted.may_have_dropped(&start)
         || (reply.status.is_ok()
-            && comparison.objection(&start, read, Environment::OfProcess).await?.is_some()))
+            && comparison
+                .objection(&start, &inputs, read, Environment::OfProcess)
+                .await?
+                .is_some()))
 }
 
 /// The variables of this process that `evalmesh.toml` keeps from the commands in a directory.

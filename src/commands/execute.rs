@@ -69,7 +69,7 @@ pub(super) fn execute(
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
     let used_parts = std::mem::take(&mut parts.used);
     let crash = crash_status(ended.status);
-    let failed_on = (ended.is_observed && !ended.status.success()).then(|| watcher.files_read());
+    let failed_on = (ended.is_observed && !ended.status.success()).then(|| watcher.inputs_seen());
     let classify = || {
         let code = match (ended.status.code().or(crash), objection) {
             _ if timed_out => Err(Unrecordable::TimedOut),

@@ -37,8 +37,6 @@ pub(crate) struct Summary {
     pub(crate) witnesses: Vec<Vec<u8>>,
     /// How long the computation took when the list was added.
     pub(crate) took: Duration,
-    /// When it last failed with this list, in microseconds since 1970.
-    pub(crate) failed_at: Option<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -132,14 +130,12 @@ impl Lists {
         let mut summaries = self.index(name, false).await?.summaries;
         let is_same = |other: &Summary| other.list == list && other.witnesses == witnesses;
         let now = crate::node::unix_micros();
-        if has_failed
-            || !summaries.first().is_some_and(is_same)
+        if !summaries.first().is_some_and(is_same)
             || !own.index(name, false).await?.summaries.iter().any(is_same)
         {
             summaries.retain(|other| !is_same(other));
             summaries.truncate(MAX_LISTS - 1);
-            summaries
-                .insert(0, Summary { list, witnesses, took, failed_at: has_failed.then_some(now) });
+            summaries.insert(0, Summary { list, witnesses, took });
             let index = Index { summaries, written_at: now };
             self.index_entry(name)?.put(encode(&index)).await?;
         }

@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
-use crate::message::{Finding, Subject, Topic};
+use crate::message::{Finding, ListHash, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::{CLOCK_MARGIN_MICROS, Disagreement, FailedRun, Statements};
 use crate::node::trust::Producer;
 use crate::record::Record;
 use crate::request::{Class, Code, Engine, Program, Request, Terms};
 
-/// Limit on the signers that a [`Start`] names.
+/// Limit on the signers that a [`Start`] learns of at once.
 const MAX_SIGNERS: usize = 32;
 
 /// The refutations and failures that count for a caller.
@@ -56,14 +56,27 @@ impl Start {
         [self.topic, self.topic_in(host)]
     }
 
-    /// Notes the failures of its topics.
+    /// Notes the accepted failures of its topics.
     pub(crate) fn learn(&mut self, refuted: &Refuted) {
-        for failure in &refuted.0.failures {
-            if self.known.len() == MAX_SIGNERS {
-                self.known_of_others = failure.at;
-                break;
+        self.note(&refuted.0.failures, u64::MAX);
+    }
+
+    /// Notes the others, for the callers who accept both them and this run.
+    pub(crate) fn learn_unaccepted(&mut self, refuted: &Refuted) {
+        // Their dates must not hide the later failures of accepted signers.
+        self.note(&refuted.0.unaccepted, self.at.saturating_sub(CLOCK_MARGIN_MICROS));
+    }
+
+    /// `failures` has the newest first. Those that do not fit are known up to `limit`.
+    fn note(&mut self, failures: &[FailedRun], limit: u64) {
+        let max_len = self.known.len() + MAX_SIGNERS;
+        for failure in failures {
+            if self.known.len() < max_len || self.known.contains_key(&failure.signer) {
+                let known = self.known.entry(failure.signer).or_default();
+                *known = failure.at.max(*known);
+            } else {
+                self.known_of_others = self.known_of_others.max(failure.at.min(limit));
             }
-            self.known.entry(failure.signer).or_insert(failure.at);
         }
     }
 
@@ -83,6 +96,8 @@ pub(crate) struct UsedPart {
     pub(crate) has_passed: bool,
     /// `None` if it has failed, or cannot be cached on its own.
     pub(crate) answer: Option<ContentId>,
+    /// What it has read, if it has passed without an answer.
+    pub(crate) list: Option<ListHash>,
     pub(crate) is_compiler: bool,
     /// `None` if its inputs are not known.
     pub(crate) subject: Option<Subject>,
@@ -195,7 +210,6 @@ pub(crate) fn report(subject: Subject) -> Result<Request, EvalError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::ListHash;
 
     #[test]
     fn a_run_knows_the_failures_before_it_however_many_have_signed() {

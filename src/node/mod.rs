@@ -24,6 +24,7 @@ mod disk;
 mod driver;
 mod eval;
 mod evaluators;
+mod failure_lists;
 pub(crate) mod fleet;
 mod forget;
 #[cfg(feature = "gpu")]
@@ -73,6 +74,8 @@ pub use self::clock::{random, unix_micros};
 pub(crate) use self::copies::Copies;
 use self::driver::Event;
 use self::evaluators::Evaluators;
+#[cfg(all(unix, feature = "cli"))]
+pub(crate) use self::failure_lists::list_request;
 pub use self::fleet::error::FleetError;
 use self::fleet::file::FleetFile;
 pub use self::fleet::file::FleetFileError;
@@ -148,6 +151,8 @@ struct Inner {
     peer_calls: rpc::PeerCalls,
     /// The work that this node gives to peers, and takes from them.
     placement: placement::Placement,
+    /// Limits the tasks that copy the lists of failures.
+    copying_lists: Arc<tokio::sync::Semaphore>,
     /// The loop's queue.
     events: mpsc::Sender<Event>,
     /// Runs work that may block.

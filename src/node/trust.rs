@@ -175,7 +175,7 @@ impl Node {
     }
 
     /// Without an accepted record, this is the one that the node prefers.
-    async fn accepted_record(
+    pub(super) async fn accepted_record(
         &self,
         id: ContentId,
         accept: Accept,

@@ -219,8 +219,9 @@ impl<'a> Cache<'a> {
                 if self.question.part.is_some() {
                     let Some(record) = self.host.record_of(entry.id).await? else { continue };
                     let mut part = self.as_part(state, &reply, Some(&record))?;
-                    // It was held against all failures that this lookup knows, but is no younger.
-                    part.start.at = start.at;
+                    // It was held against the accepted failures, but not against the others.
+                    part.start = start;
+                    part.start.learn(&self.refuted);
                     self.part = Some(part);
                 }
                 self.answer = Some((entry.id, origin));

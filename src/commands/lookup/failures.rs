@@ -7,8 +7,12 @@
 //! began, or had other inputs. That holds alike for a command on its own, as a part of a cached
 //! command, and within a cached tool.
 
-use std::collections::HashMap;
+mod overlap;
 
+use std::collections::HashMap;
+use std::time::Duration;
+
+use self::overlap::{Overlap, PassInputs, exists};
 use crate::client::Host;
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::key::question::Question;
@@ -16,17 +20,20 @@ use crate::commands::key::variables;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
-use crate::memo::entry::{self, Entry, Key};
+use crate::memo::entry::{self, Key};
 use crate::memo::refuted::{Refuted, Start, UsedPart};
 use crate::memo::state::BaseDirs;
-use crate::message::{ListHash, Subject, Topic};
+use crate::message::{ListHash, Subject};
 use crate::node::control::calls;
-use crate::request::{Accept, Terms};
+use crate::node::list_request;
+use crate::node::refutations::FailedRun;
+use crate::request::{Accept, Request, Terms};
 
-/// The kind of the entry that has the inputs of a failure, without their fingerprints.
-const LIST_KIND: &str = "input-list";
-/// Limit on the lists that one pass is compared with. Further ones count as lost.
-const MAX_LISTS: usize = 32;
+/// How long a comparison waits for a peer. After that it uses only what this node has.
+const PEER_TIMEOUT: Duration = Duration::from_millis(750);
+
+/// Inputs with 64 bits of their fingerprints. A collision can only make a command run.
+type List = Vec<(Input, u64)>;
 
 pub(crate) type Fingerprints = HashMap<Input, Digest, foldhash::fast::RandomState>;
 
@@ -44,6 +51,20 @@ impl<'a> Environment<'a> {
         if question.part.is_some() { Self::OfPart(question) } else { Self::OfProcess }
     }
 
+    /// One hash of a list and the values of its variables. `None` if one is unknown.
+    fn state<'i>(
+        self,
+        list: ListHash,
+        inputs: impl Iterator<Item = &'i Input>,
+        dirs: &BaseDirs,
+    ) -> Option<Digest> {
+        let mut key = Key::new("failure").with(list.0);
+        for variable in inputs.filter(|input| input.kind == Kind::Variable) {
+            key = key.and(self.fingerprint(variable, dirs)?);
+        }
+        Some(key.finish())
+    }
+
     fn fingerprint(self, variable: &Input, dirs: &BaseDirs) -> Option<Digest> {
         let is_all = variable.name == input::ALL_VARIABLES;
         match self {
@@ -58,39 +79,6 @@ impl<'a> Environment<'a> {
     }
 }
 
-/// The hashes of a list of inputs, as one run has found them.
-#[derive(Clone, Copy)]
-struct ListState {
-    /// Of all inputs but the variables.
-    files: Digest,
-    /// `None` if a variable is unknown.
-    all: Option<Digest>,
-}
-
-impl ListState {
-    fn new<'a>(
-        inputs: impl Iterator<Item = (&'a Input, &'a Digest)>,
-        environment: Environment<'_>,
-        dirs: &BaseDirs,
-    ) -> Self {
-        let (variables, files): (Vec<_>, _) = inputs.partition(|(it, _)| it.kind == Kind::Variable);
-        let key = files.iter().fold(Key::new("failure"), |key, (_, it)| key.and(**it));
-        let files = key.finish();
-        let mut values = variables.iter().map(|(it, _)| environment.fingerprint(it, dirs));
-        let all = values.try_fold(key, |key, value| Some(key.and(value?)));
-        Self { files, all: all.as_ref().map(Key::finish) }
-    }
-
-    fn subject(self, topic: Topic) -> Subject {
-        Subject::of_failure(topic, self.files, self.all.unwrap_or(self.files))
-    }
-
-    fn may_be(self, failure: Subject) -> bool {
-        let own = self.subject(failure.topic());
-        if self.all.is_some() { own == failure } else { own.has_files_of(failure) }
-    }
-}
-
 /// Signs that a command has failed with these inputs. Fewer inputs end more passes.
 pub(super) async fn announce(
     host: &Host,
@@ -98,16 +86,42 @@ pub(super) async fn announce(
     start: &Start,
     inputs: &Inputs,
 ) -> Result<(), EvalError> {
-    let names = entry::encode(&inputs.keys().collect::<Vec<_>>());
-    let list = ListHash::of(names.answer());
-    // The records of another node may end with its membership.
-    let own = host.accept(Accept::Only([].into()));
-    let entry = list_entry(&own, list)?;
-    let stored = if let Ok(Some(_)) = entry.get().await { Ok(()) } else { entry.put(names).await };
+    let (list, stored) = store_list(host, inputs).await;
+    let state = Environment::of(question).state(list, inputs.keys(), &question.dirs);
     // A statement needs no space on the disk, so it is made even without its list.
-    let state = ListState::new(inputs.iter(), Environment::of(question), &question.dirs);
-    host.call_if_known(calls::fail(state.subject(start.topic_in(host)), list)).await?;
+    let subject =
+        Subject::in_state(start.topic_in(host), state.unwrap_or_else(|| Digest::of(&list.0)));
+    host.call_if_known(calls::fail(subject, list)).await?;
     stored
+}
+
+/// Records what a run has read. The hash is valid even if that fails.
+pub(crate) async fn store_list(host: &Host, inputs: &Inputs) -> (ListHash, Result<(), EvalError>) {
+    // Lists are shared, so they have no hashes of single variables.
+    let shorten = |(input, found): (&Input, &Digest)| {
+        (input.clone(), if input.kind == Kind::Variable { 0 } else { found.fingerprint() })
+    };
+    let reply = entry::encode(&inputs.iter().map(shorten).collect::<List>());
+    let list = ListHash::of(reply.answer());
+    let store = async {
+        let request = request_in_scope(host, list)?;
+        // The records of another node may end with its membership.
+        if host.accept(Accept::Only([].into())).lookup(request.clone()).await.is_err() {
+            host.record_evaluated(request, reply.into()).await?;
+        }
+        Ok(())
+    };
+    (list, store.await)
+}
+
+/// Removes the inputs whose names have the value of a secret variable.
+pub(crate) fn remove_secrets(inputs: &mut Inputs, question: &Question) {
+    for (name, value) in &question.env {
+        if variables::is_secret(name) && !value.is_empty() {
+            let secret = memchr::memmem::Finder::new(value.as_encoded_bytes());
+            inputs.retain(|input, _| secret.find(&input.name).is_none());
+        }
+    }
 }
 
 /// Compares passes with failures in one workspace.
@@ -116,107 +130,171 @@ pub(crate) struct Comparison<'a> {
     dirs: &'a BaseDirs,
     /// Has the topics of all passes that are compared.
     refuted: &'a Refuted,
-    /// The present fingerprints of the inputs that only failures have.
-    present: Fingerprints,
+    /// Whether a peer has exceeded [`PEER_TIMEOUT`].
+    has_timed_out: bool,
 }
 
 impl<'a> Comparison<'a> {
     pub(crate) fn new(host: &'a Host, dirs: &'a BaseDirs, refuted: &'a Refuted) -> Self {
-        Self { host, dirs, refuted, present: Fingerprints::default() }
+        Self { host, dirs, refuted, has_timed_out: false }
     }
 
-    /// Why a pass must not be used. `read` has the fingerprints with which it has passed, and the
-    /// workspace gives those of other inputs.
+    /// Why a pass with these inputs must not be used. `found` has their fingerprints.
     pub(crate) async fn objection(
         &mut self,
         pass: &Start,
-        read: &Fingerprints,
+        inputs: &[Input],
+        found: &Fingerprints,
         environment: Environment<'_>,
     ) -> Result<Option<Unreplayable>, EvalError> {
-        let (mut states, mut doubt) = (HashMap::new(), None);
-        for failure in self.refuted.unknown_to(pass, self.host) {
-            let (topic, is_later) = (failure.subject.topic(), pass.may_precede(failure.at));
-            let key = (topic, failure.list);
-            if !states.contains_key(&key) && states.len() < MAX_LISTS {
-                let host =
-                    if topic == pass.topic { self.host.without_scope() } else { self.host.clone() };
-                let here = match fetch_list(&host, failure.list, is_later).await? {
-                    Some(list) => Some(self.state_of(&list, read, environment).await?),
-                    None => None,
-                };
-                states.insert(key, here);
-            }
-            match states.get(&key).copied().flatten() {
-                Some(here) if here.may_be(failure.subject) => {
-                    return Ok(Some(Unreplayable::Failed));
-                }
-                // Main knows no failure of a laptop. Those before its pass must not end it
-                // whenever the laptop is away.
-                None if is_later => doubt = Some(Unreplayable::MayHaveFailed),
-                _ => {}
-            }
+        if self.refuted.unknown_to(pass, self.host).next().is_none() {
+            return Ok(None);
         }
-        Ok(doubt)
+        let read: List = inputs.iter().map(|it| (it.clone(), found[it].fingerprint())).collect();
+        self.compare(pass, &read, environment).await
     }
 
     /// Whether a part that has passed within a cached command may have failed since.
     pub(super) async fn objects_to_part(&mut self, part: &UsedPart) -> Result<bool, EvalError> {
-        let newest = self.refuted.unknown_to(&part.start, self.host).next();
+        let host = self.host;
+        let newest = self.refuted.unknown_to(&part.start, host).next();
         let Some(newest) = newest.filter(|_| part.has_passed) else { return Ok(false) };
         // The workspace may lack what the command had built for the part, or have another version.
-        let read = match part.answer {
-            Some(id) => recorded_inputs(self.host, id).await?,
-            None => Some(Fingerprints::default()),
+        let read = match (part.answer, part.list) {
+            (Some(id), _) => self.fetch(id, Box::pin(recorded_inputs(host, id))).await?,
+            (None, Some(list)) => self.fetch_list(host, list, true).await?,
+            (None, None) => None,
         };
         match read {
             Some(read) => {
-                Ok(self.objection(&part.start, &read, Environment::Unknown).await?.is_some())
+                Ok(self.compare(&part.start, &read, Environment::Unknown).await?.is_some())
             }
             None => Ok(part.start.may_precede(newest.at)),
         }
     }
 
-    async fn state_of(
+    async fn compare(
         &mut self,
-        list: &[Input],
-        read: &Fingerprints,
+        pass: &Start,
+        read: &[(Input, u64)],
         environment: Environment<'_>,
-    ) -> Result<ListState, EvalError> {
-        let is_new = |it: &&Input| !read.contains_key(it) && !self.present.contains_key(it);
-        let new: Vec<_> = list.iter().filter(is_new).cloned().collect();
-        let dirs = self.dirs.clone();
-        let examine = move || {
-            let fingerprints = input::fingerprints(&new.iter().collect::<Vec<_>>(), &dirs);
-            new.into_iter().zip(fingerprints)
-        };
-        self.present.extend(self.host.blocking(examine).await?);
-        let inputs = list.iter().map(|it| (it, read.get(it).unwrap_or_else(|| &self.present[it])));
-        Ok(ListState::new(inputs, environment, self.dirs))
+    ) -> Result<Option<Unreplayable>, EvalError> {
+        let read = PassInputs::new(read);
+        let mut failures: Vec<_> = self.refuted.unknown_to(pass, self.host).collect();
+        // A node with a label signs each one twice.
+        failures.dedup();
+        let mut doubt = None;
+        for failure in failures {
+            let is_shared = failure.subject.topic() == pass.topic;
+            let host = if is_shared { self.host.without_scope() } else { self.host.clone() };
+            let is_later = pass.may_precede(failure.at);
+            if let Some(list) = self.fetch_list(&host, failure.list, is_later).await? {
+                if !self.differs(failure, list, &read, environment).await? {
+                    return Ok(Some(Unreplayable::Failed));
+                }
+            } else if is_later {
+                doubt = Some(Unreplayable::MayHaveFailed);
+            }
+        }
+        Ok(doubt)
     }
-}
 
-/// `None` if the list is lost or forged. Unless `is_needed`, it must not cost a poll of the fleet.
-async fn fetch_list(
-    host: &Host,
-    list: ListHash,
-    is_needed: bool,
-) -> Result<Option<Vec<Input>>, EvalError> {
-    let host = host.for_hints();
-    let terms = Terms { is_announced: !is_needed, ..Terms::default() };
-    match host.lookup_on_terms(list_entry(&host, list)?.request, terms).await {
-        Ok(found) if ListHash::of(found.reply.answer()) == list => Ok(entry::decode(&found.reply)),
-        Ok(_) | Err(EvalError::NotHeld { .. }) => Ok(None),
-        Err(error) => Err(error),
+    /// Whether a failure had other inputs than a pass.
+    async fn differs(
+        &self,
+        failure: &FailedRun,
+        list: List,
+        pass: &PassInputs<'_>,
+        environment: Environment<'_>,
+    ) -> Result<bool, EvalError> {
+        let (variables, others): (List, List) =
+            list.into_iter().partition(|(input, _)| input.kind == Kind::Variable);
+        let variables = variables.iter().map(|(input, _)| input);
+        // They have one hash, which proves nothing if the failure has printed `$USER`, for example.
+        if variables.clone().all(|variable| pass.has_variable(&variable.name))
+            && let Some(state) = environment.state(failure.list, variables, self.dirs)
+            && Subject::in_state(failure.subject.topic(), state) != failure.subject
+        {
+            return Ok(true);
+        }
+        let mut open = Vec::new();
+        for (input, found) in others {
+            let differs = match pass.overlap(&input) {
+                Overlap::Unrelated => false,
+                Overlap::Exact(own) => own != found,
+                Overlap::Existence(existed) => existed != exists(found),
+                overlap @ (Overlap::Present | Overlap::Listed) => {
+                    open.push((input, found, overlap));
+                    false
+                }
+            };
+            if differs {
+                return Ok(true);
+            }
+        }
+        let dirs = self.dirs.clone();
+        let differs_here = move |(input, found, overlap): (Input, u64, Overlap)| match overlap {
+            Overlap::Listed => dirs.path(&input.name).symlink_metadata().is_ok() != exists(found),
+            _ => input.fingerprint(&dirs).fingerprint() != found,
+        };
+        self.host.blocking(move || open.into_iter().any(differs_here)).await
+    }
+
+    /// `None` if the list is lost or forged. Unless `is_needed`, it costs no poll of the fleet.
+    async fn fetch_list(
+        &mut self,
+        host: &Host,
+        list: ListHash,
+        is_needed: bool,
+    ) -> Result<Option<List>, EvalError> {
+        let request = request_in_scope(host, list)?;
+        let id = request.id()?;
+        let terms = Terms { is_announced: !is_needed, ..Terms::default() };
+        let lookup = async {
+            match host.for_hints().lookup_on_terms(request, terms).await {
+                Ok(it) if ListHash::of(it.reply.answer()) == list => Ok(entry::decode(&it.reply)),
+                Ok(_) | Err(EvalError::NotHeld { .. }) => Ok(None),
+                Err(error) => Err(error),
+            }
+        };
+        self.fetch(id, Box::pin(lookup)).await
+    }
+
+    /// Awaits the lookup of `id`, with a time limit if it needs a peer.
+    async fn fetch(
+        &mut self,
+        id: ContentId,
+        lookup: impl Future<Output = Result<Option<List>, EvalError>>,
+    ) -> Result<Option<List>, EvalError> {
+        if self.host.record_of(id).await?.is_some() {
+            return lookup.await;
+        }
+        if self.has_timed_out {
+            return Ok(None);
+        }
+        tokio::select! {
+            biased;
+            found = lookup => found,
+            true = self.host.sleep(PEER_TIMEOUT) => {
+                self.has_timed_out = true;
+                Ok(None)
+            }
+        }
     }
 }
 
 /// The inputs in the record of an answer, which is fetched if need be.
-async fn recorded_inputs(host: &Host, id: ContentId) -> Result<Option<Fingerprints>, EvalError> {
+async fn recorded_inputs(host: &Host, id: ContentId) -> Result<Option<List>, EvalError> {
     let Some(trace) = host.fetch_record(id).await?.and_then(|it| it.trace) else { return Ok(None) };
-    let inputs = trace.roots.iter().filter_map(|it| Some((Input::from_root(it)?, it.fingerprint)));
+    let inputs = trace
+        .roots
+        .iter()
+        .filter_map(|it| Some((Input::from_root(it)?, it.fingerprint.fingerprint())));
     Ok(Some(inputs.collect()))
 }
 
-fn list_entry(host: &Host, list: ListHash) -> Result<Entry<'_>, EvalError> {
-    host.entry(LIST_KIND, Key::new("failure").with(list.0).finish())
+fn request_in_scope(host: &Host, list: ListHash) -> Result<Request, EvalError> {
+    let mut request = list_request(list)?;
+    request.scope = host.scope_of_questions();
+    Ok(request)
 }

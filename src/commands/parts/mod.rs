@@ -315,7 +315,8 @@ impl<'a, 'w> Parts<'a, 'w> {
         }
         let End { code, has_crashed, .. } = end;
         let inner = self.parts_within(&running);
-        let failed_on = if code == Some(0) { None } else { running.with(|it| it.files_read()) };
+        let is_compared = code != Some(0) || !question.is_implicit();
+        let read = if is_compared { running.with(|it| it.inputs_seen()) } else { None };
         let has_flaky_part = !question.is_implicit() && self.store.flaky > running.flaky_before;
         let unfit = Unrecordable::of_comparable(has_crashed, has_flaky_part);
         let (reason, inputs) = match running.finish(end, share, self.writes, inner) {
@@ -330,12 +331,15 @@ impl<'a, 'w> Parts<'a, 'w> {
             }
             Err(reason) => (reason, None),
         };
-        // A signal counts too, since a script may have ended a test that hung.
-        if let Some(read) = failed_on {
-            let failure = Unrecorded { status: code.unwrap_or(1), reason: &reason, inputs, read };
-            self.store.note_failure(&question, running.before, failure);
-        } else if !question.is_implicit() {
-            self.store.used.push(running.before.into_unrecorded_pass());
+        match read {
+            Some(read) if code == Some(0) => self.store.note_pass(&question, running.before, read),
+            // A signal counts too, since a script may have ended a test that hung.
+            Some(read) => {
+                let failure =
+                    Unrecorded { status: code.unwrap_or(1), reason: &reason, inputs, read };
+                self.store.note_failure(&question, running.before, failure);
+            }
+            None => {}
         }
         self.store.decline(question.line(), reason);
     }

@@ -17,6 +17,7 @@ use crate::commands::key::input::Inputs;
 use crate::commands::key::question::Question;
 use crate::commands::lookup::cache::{Before, Cache};
 use crate::commands::lookup::download::Downloads;
+use crate::commands::lookup::failures;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
 use crate::error::EvalError;
@@ -136,6 +137,17 @@ impl Store {
         };
         self.pending
             .push_back((question, self.runtime.spawn_blocking(move || runtime.block_on(commit()))));
+    }
+
+    /// Notes a part that has passed without an answer, for comparing with its later failures.
+    pub(super) fn note_pass(&mut self, question: &Question, before: Before, mut read: Inputs) {
+        failures::remove_secrets(&mut read, question);
+        let host = self.cache.host.clone();
+        let list = self.call(Box::pin(async {
+            let (list, stored) = failures::store_list(&host, &read).await;
+            stored.map(|()| list)
+        }));
+        self.used.push(before.into_unrecorded_pass(list));
     }
 
     /// Refutes the answers of a part that has failed, and has no answer of its own.

@@ -123,10 +123,13 @@ impl Watcher<'_> {
         self.unrecordable.is_none()
     }
 
-    /// The files and directories as the command has found them, even if it has no answer.
-    pub(in crate::commands) fn files_read(&self) -> Inputs {
+    /// The inputs that the events show, even if the command has no answer.
+    pub(in crate::commands) fn inputs_seen(&self) -> Inputs {
         let files = self.accessed.iter().filter_map(|(path, it)| self.input_for(path, it));
-        files.chain(self.listing_inputs().unwrap_or_default().into_values()).collect()
+        let mut inputs = self.other_inputs.clone();
+        inputs.extend(files.chain(self.listing_inputs().unwrap_or_default().into_values()));
+        self.add_surroundings(&mut inputs);
+        inputs
     }
 
     /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.

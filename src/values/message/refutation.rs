@@ -60,17 +60,6 @@ impl Subject {
         Self { topic, state: padded(hash.as_bytes()) }
     }
 
-    /// The state of a failure has two halves, since not all who compare it know the variables.
-    pub(crate) fn of_failure(topic: Topic, files: Digest, with_variables: Digest) -> Self {
-        let halves =
-            [files, with_variables].map(|it| padded::<8>(&Self::in_state(topic, it).state));
-        Self { topic, state: padded(halves.as_flattened()) }
-    }
-
-    pub(crate) fn has_files_of(self, failure: Self) -> bool {
-        self.state[..8] == failure.state[..8]
-    }
-
     pub(crate) fn topic(self) -> Topic {
         self.topic
     }

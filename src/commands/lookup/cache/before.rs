@@ -9,6 +9,7 @@ use super::{Cache, Fingerprints, State};
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::id::Digest;
 use crate::memo::refuted::{Start, UsedPart};
+use crate::message::ListHash;
 
 /// The end of a part's lookup, kept until its run is committed.
 pub(crate) struct Before {
@@ -26,8 +27,8 @@ impl Before {
     }
 
     /// How a command names a part that has passed, but has no answer of its own.
-    pub(crate) fn into_unrecorded_pass(self) -> UsedPart {
-        UsedPart { has_passed: true, start: self.start, ..UsedPart::default() }
+    pub(crate) fn into_unrecorded_pass(self, list: Option<ListHash>) -> UsedPart {
+        UsedPart { has_passed: true, list, start: self.start, ..UsedPart::default() }
     }
 }
 

@@ -6,7 +6,6 @@
 
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::{Inputs, Kind};
-use crate::commands::key::variables::is_secret;
 use crate::commands::lookup::failures::{self, Comparison, Environment};
 use crate::commands::lookup::flaky::is_same_failure;
 use crate::commands::lookup::verdict::Verdict;
@@ -56,11 +55,12 @@ impl Cache<'_> {
     /// Finds the refutations that apply to the inputs as they are. One of any state applies to the
     /// whole lookup, since its signer may not have known all lists.
     pub(super) async fn load_refutations(&mut self) -> Result<(), EvalError> {
-        self.declined.take_if(|reason| *reason == Unreplayable::Failed);
+        self.declined.take_if(|reason| is_failure(reason));
         let of_failures = Topic::of(ContentId::of(self.question.key_of_failures().as_bytes()));
         self.start = Start::new(of_failures, self.host.now());
         self.refuted = self.host.refuted(self.topics()?).await?;
         self.start.learn(&self.refuted);
+        self.start.learn_unaccepted(&self.refuted);
         if !self.refuted.is_empty() {
             let untried = self.untried.clone();
             while self.next_state().await?.is_some() {}
@@ -79,13 +79,13 @@ impl Cache<'_> {
         self.refuted.open().next().is_some()
     }
 
-    /// Whether a run has ever contradicted a pass on these inputs.
+    /// Whether a run may ever have contradicted a pass on these inputs.
     pub(crate) fn was_refuted(&self) -> bool {
         let of_passes: Vec<_> =
             self.states.iter().filter(|it| !it.is_of_failure).copied().collect();
         let is_refuted = |subject| self.refuted.times_of(subject).next().is_some();
         self.is_flaky()
-            || self.declined == Some(Unreplayable::Failed)
+            || self.declined.as_ref().is_some_and(is_failure)
             || self.subjects(&of_passes).is_ok_and(|all| all.into_iter().any(is_refuted))
     }
 
@@ -101,6 +101,7 @@ impl Cache<'_> {
         Ok(UsedPart {
             has_passed: reply.status.is_ok(),
             answer,
+            list: None,
             is_compiler: self.question.is_compiler(),
             subject: Some(subject),
             start: self.start.clone(),
@@ -110,7 +111,7 @@ impl Cache<'_> {
         })
     }
 
-    /// Whether an answer or verdict that the lookup has found holds. The arguments are of its run.
+    /// Whether an answer or verdict of the latest state holds. The arguments are of its run.
     pub(crate) async fn holds(
         &mut self,
         has_passed: bool,
@@ -122,7 +123,9 @@ impl Cache<'_> {
             None => return Ok(has_passed || self.declined != Some(Unreplayable::Failed)),
             // A verdict for other variables explains nothing.
             Some(_) if start.topic != self.start.topic => {}
-            Some(Unreplayable::Failed) => self.declined = Some(Unreplayable::Failed),
+            Some(reason) if is_failure(&reason) && self.declined != Some(Unreplayable::Failed) => {
+                self.declined = Some(reason);
+            }
             Some(reason) => _ = self.declined.get_or_insert(reason),
         }
         Ok(false)
@@ -145,10 +148,11 @@ impl Cache<'_> {
         };
         let mut comparison = Comparison::new(self.host, &self.question.dirs, refuted);
         let environment = Environment::of(self.question);
-        // This comes first, since only this reason makes all parts run.
+        let inputs = self.latest.as_ref().map_or(&[][..], |(_, inputs)| inputs);
+        // This comes first, since only its reasons make all parts run.
         if has_passed
             && let Some(reason) =
-                comparison.objection(start, &self.fingerprints, environment).await?
+                comparison.objection(start, inputs, &self.fingerprints, environment).await?
         {
             return Ok(Some(reason));
         }
@@ -187,7 +191,7 @@ impl Cache<'_> {
         }
     }
 
-    /// The same for a run that has no answer. `read` has the files that it was seen to read.
+    /// The same for a run that has no answer. `read` has what it was seen to read.
     pub(crate) async fn announce_unrecorded_failure(&self, mut read: Inputs, why: &Unrecordable) {
         // After Ctrl-C, it may not have reached the files that tell this version from others.
         if why.is_disturbance() {
@@ -196,14 +200,10 @@ impl Cache<'_> {
                 read.entry(input.clone()).or_insert(*fingerprint);
             }
         }
-        // What no cached run has read outside the project, such as `/etc/hosts`, excuses nothing.
-        read.retain(|input, _| !input.is_outside() || self.fingerprints.contains_key(input));
-        for (name, value) in &self.question.env {
-            if is_secret(name) && !value.is_empty() {
-                let secret = memchr::memmem::Finder::new(value.as_encoded_bytes());
-                read.retain(|input, _| secret.find(&input.name).is_none());
-            }
-        }
+        // Reads of variables are not observed, so those of the cached runs stand in for them.
+        let variables = self.fingerprints.iter().filter(|(input, _)| input.kind == Kind::Variable);
+        read.extend(variables.map(|(input, fingerprint)| (input.clone(), *fingerprint)));
+        failures::remove_secrets(&mut read, self.question);
         self.announce_failure(read).await;
     }
 
@@ -467,4 +467,9 @@ impl Cache<'_> {
         let topic = self.topic()?;
         Ok(states.iter().map(|state| Subject::in_state(topic, state.digest)).collect())
     }
+}
+
+/// Whether a pass is declined because of a failure of the command itself.
+fn is_failure(reason: &Unreplayable) -> bool {
+    matches!(reason, Unreplayable::Failed | Unreplayable::MayHaveFailed)
 }

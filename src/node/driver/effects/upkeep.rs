@@ -23,10 +23,16 @@ pub(super) fn check_retractions(
     members: Arc<Members>,
 ) {
     let (cassette, verifier) = (effects.cassette(), Arc::clone(&effects.verifier));
-    let now = effects.node.unix_micros();
+    let node = effects.node.clone();
+    let now = node.unix_micros();
     let check = move || {
         cassette.drop_postdated(&mut page, now);
-        Some(cassette.accept_retractions(from.0, page, &members, &*verifier))
+        let lists = node.lists_to_copy(&page);
+        let checked = cassette.accept_retractions(from.0, page, &members, &*verifier);
+        if matches!(checked, CheckedRetractions::Stored { .. }) {
+            node.copy_lists(lists);
+        }
+        Some(checked)
     };
     run(effects, check, move |checked| {
         ExtendedInput::RetractionsChecked(from, checked.unwrap_or(CheckedRetractions::Failed))

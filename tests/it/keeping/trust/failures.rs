@@ -17,6 +17,18 @@ impl Machine {
         self.attempt(&["run", "-v"], line)
     }
 
+    fn test_with(&self, variable: &str, value: &str) -> Ended {
+        let mut command = self.home.command(&["run", "-v", "sh", "test.sh"]);
+        let output = command.env(variable, value).current_dir(self.path("project")).output();
+        let (out, told, code) = crate::everyday::ended(&output.expect("it runs"));
+        Ended { out, told, code }
+    }
+
+    /// The records of the inputs of failures.
+    fn lists(&self) -> Vec<Value> {
+        self.records().into_iter().filter(|record| record["kind"] == "command-inputs").collect()
+    }
+
     fn has_passed(&self, line: &[&str]) -> bool {
         self.attempt(&["ran"], line).code == 0
     }
@@ -93,16 +105,102 @@ fn failures_after_edits_cost_no_hits() {
 }
 
 #[test]
-fn a_failure_whose_inputs_are_lost_costs_one_run() {
-    let (desk, runner) = (Machine::new(""), Machine::new("name = 'runner'"));
-    runner.join(&desk, &CI);
-    assert!(desk.behaves("cat source").edit("1").test(&[]).is_cached());
-    assert_eq!(runner.behaves("exit 1").test(&[]).code, 1);
-    wait_for("the failure", || !desk.is_green(&[]));
-    desk.ok(&["peers", "expel", "runner"]);
-    let ended = desk.test(&[]);
+fn a_failure_whose_inputs_are_lost_costs_one_run_with_all_parts() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("cat source").edit("1").run(&SUITE).is_cached());
+    assert_eq!(machine.behaves("exit 1").edit("2").attempt(&["run", "--no-parts"], &SUITE).code, 1);
+    for list in machine.lists() {
+        machine.ok(&["forget", list["request"].as_str().expect("an id")]);
+    }
+    let ended = machine.behaves("echo again").edit("1").run(&SUITE);
     assert!(ended.told.contains("not known with which files"), "{ended:?}");
+    assert_eq!(ended.out, "again\n");
+    assert!(machine.run(&SUITE).is_hit());
+}
+
+#[test]
+fn the_inputs_of_a_failure_outlast_its_signer() {
+    let [desk, laptop] = office(["", "name = 'laptop'"]);
+    assert!(desk.behaves(". ./source").edit("true").test(&[]).is_cached());
+    assert_eq!(laptop.behaves(". ./source").edit("false").test(&[]).code, 1);
+    let signer = laptop.lists()[0]["producer"].clone();
+    wait_for("the copy", || desk.lists().iter().any(|list| list["producer"] != signer));
+    laptop.stop();
+    desk.ok(&["peers", "expel", "laptop"]);
     assert!(desk.test(&[]).is_hit());
+}
+
+#[test]
+fn a_pass_on_main_after_a_members_failure_is_used() {
+    let (desk, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&desk, &CI);
+    assert_eq!(desk.behaves(UNTRACKED).edit("1").test(&[]).code, 1);
+    runner.edit("1");
+    // Nothing shows when the runner has heard of the failure. Each version has a new answer.
+    let mut version = 0;
+    wait_for("a pass that knows the failure", || {
+        version += 1;
+        for machine in [&desk, &runner] {
+            fs::write(machine.path("project/more"), version.to_string()).expect("written");
+        }
+        runner.behaves("cat source more").test(&[]).is_cached()
+            && (0..5).any(|_| desk.is_green(&[]))
+    });
+}
+
+#[test]
+fn what_only_the_failure_has_read_does_not_excuse_it() {
+    let machine = Machine::new("");
+    for failure in ["echo x >> log", "mkdir shots", "cat built", "uname -n"] {
+        assert!(machine.behaves("cat source").edit(failure).run(&SUITE).is_cached());
+        fs::write(machine.path("project/built"), "").expect("written");
+        assert_eq!(machine.behaves(&format!("cat source; {failure}; exit 1")).test(&[]).code, 1);
+        fs::remove_file(machine.path("project/built")).expect("removed");
+        assert!(!machine.has_passed(&SUITE), "{failure}");
+    }
+}
+
+#[test]
+fn a_failure_that_prints_its_user_reaches_other_users() {
+    let (desk, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&desk, &CI);
+    assert!(desk.behaves("true").test(&[]).is_cached());
+    assert_eq!(runner.behaves("echo $USER; exit 1").test_with("USER", "somebody").code, 1);
+    wait_for("the failure", || !desk.is_green(&[]));
+}
+
+#[test]
+fn an_uncached_failure_with_another_program_or_variable_ends_no_pass() {
+    let machine = Machine::new("");
+    let script = "cat source && test \"$USER\" != somebody || { echo > .git/changed; exit 1; }";
+    assert!(machine.behaves(". ./source").edit(script).test(&[]).is_cached());
+    let bin = machine.path("bin");
+    fs::create_dir(&bin).expect("made");
+    std::os::unix::fs::symlink("/usr/bin/false", format!("{bin}/cat")).expect("linked");
+    let path = format!("{bin}:{}", std::env::var("PATH").expect("set"));
+    for (variable, value) in [("PATH", &*path), ("USER", "somebody")] {
+        assert_eq!(machine.test_with(variable, value).code, 1);
+        assert!(machine.is_green(&[]), "{variable}");
+    }
+}
+
+#[test]
+fn a_part_without_an_answer_is_compared_by_what_it_has_read() {
+    let machine = Machine::new("");
+    let line = ["sh", "-c", "cat source > built; sh suite.sh"];
+    assert!(machine.behaves("flock source true; . ./built").edit("true").run(&line).is_cached());
+    assert_eq!(machine.edit("false").run(&line).code, 1);
+    assert!(machine.edit("true").has_passed(&line));
+}
+
+#[test]
+fn many_failures_with_other_inputs_end_no_pass() {
+    let machine = Machine::new("");
+    assert!(machine.behaves(". ./source").edit("true").test(&[]).is_cached());
+    for n in 0..34 {
+        assert_eq!(machine.edit(&format!("test -e missing{n}")).test(&[]).code, 1);
+    }
+    assert!(machine.edit("true").is_green(&[]));
 }
 
 #[test]
