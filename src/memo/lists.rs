@@ -63,21 +63,17 @@ impl Lists {
         Self { host: host.for_hints(), key }
     }
 
-    /// Describes the lists of each index, newest first. The indexes of failures come last.
+    /// Describes the lists of each index of passes or of failures, newest first.
     pub(crate) async fn summaries(
         &self,
-        with_failures: bool,
+        of_failures: bool,
     ) -> Result<Vec<Vec<Summary>>, EvalError> {
-        let labels = self.labels().await?;
         let mut indexes = Vec::new();
-        for of_failures in [false].into_iter().chain(with_failures.then_some(true)) {
-            for &label in &labels {
-                // Most keys have only the first index. The others must not cost a round trip.
-                let is_announced = !indexes.is_empty();
-                indexes.push(
-                    self.index(IndexName { label, of_failures }, is_announced).await?.summaries,
-                );
-            }
+        for label in self.labels().await? {
+            // Most keys have only the first index. The others must not cost a round trip.
+            let is_announced = of_failures || !indexes.is_empty();
+            indexes
+                .push(self.index(IndexName { label, of_failures }, is_announced).await?.summaries);
         }
         Ok(indexes)
     }

@@ -95,6 +95,9 @@ pub(crate) struct Cache<'a> {
     keys: [Digest; 2],
     /// The lists that the present lookup has not tried yet.
     untried: VecDeque<ListId>,
+    /// Whether those of failures are still to be added. Their holder may be away, and a pass must
+    /// not wait for it.
+    lacks_lists_of_failures: bool,
     /// What a run after it knows.
     start: Start,
     /// The states that it has found so far. They are those from before the command's run.
@@ -133,6 +136,7 @@ impl<'a> Cache<'a> {
             question,
             keys: [key, folder_key(key, &question.dirs)],
             untried: VecDeque::new(),
+            lacks_lists_of_failures: false,
             start: Start::default(),
             states: Vec::new(),
             fingerprints: HashMap::default(),
@@ -156,9 +160,16 @@ impl<'a> Cache<'a> {
         (self.untried, self.states, self.fingerprints) = Default::default();
         self.looked_up_at = crate::commands::wall_clock();
         self.untried.extend(first);
+        self.queue_lists(false).await?;
+        self.load_refutations().await
+    }
+
+    /// Adds the lists of passes or of failures to those that are to be tried.
+    async fn queue_lists(&mut self, of_failures: bool) -> Result<(), EvalError> {
+        self.lacks_lists_of_failures = !of_failures && !self.question.is_compiler();
         let in_folder = self.question.part.is_none().then_some(Scope::Folder);
         for scope in [Scope::Shared].into_iter().chain(in_folder) {
-            for mut summaries in self.lists(scope).summaries(!self.question.is_compiler()).await? {
+            for mut summaries in self.lists(scope).summaries(of_failures).await? {
                 let dirs = &self.question.dirs;
                 let exists = |name: &Vec<u8>| dirs.path(name).symlink_metadata().is_ok();
                 summaries.retain(|summary| summary.witnesses.iter().all(exists));
@@ -170,19 +181,26 @@ impl<'a> Cache<'a> {
                 }
             }
         }
-        self.load_refutations().await
+        Ok(())
     }
 
     /// The state of the next list, newest first.
     pub(crate) async fn next_state(&mut self) -> Result<Option<State>, EvalError> {
-        while let Some(list) = self.untried.pop_front() {
+        loop {
+            if self.untried.is_empty() && self.lacks_lists_of_failures {
+                Box::pin(self.queue_lists(true)).await?;
+            }
+            let Some(list) = self.untried.pop_front() else { return Ok(None) };
             if let Some((state, inputs)) = self.state_of_list(list).await? {
+                // The first list may be that of a failure, and so come twice.
+                if self.states.contains(&state) {
+                    continue;
+                }
                 self.states.push(state);
                 self.latest = Some((list, inputs));
                 return Ok(Some(state));
             }
         }
-        Ok(None)
     }
 
     /// `None` if the list is lost.

@@ -62,6 +62,9 @@ impl Cache<'_> {
         self.start.learn(&self.refuted);
         self.start.learn_unaccepted(&self.refuted);
         if !self.refuted.is_empty() {
+            if self.lacks_lists_of_failures {
+                Box::pin(self.queue_lists(true)).await?;
+            }
             let untried = self.untried.clone();
             while self.next_state().await?.is_some() {}
             self.refuted = std::mem::take(&mut self.refuted).among(&self.subjects(&self.states)?);

@@ -125,6 +125,10 @@ fn the_inputs_of_a_failure_outlast_its_signer() {
     assert_eq!(laptop.behaves(". ./source").edit("false").test(&[]).code, 1);
     let signer = laptop.lists()[0]["producer"].clone();
     wait_for("the copy", || desk.lists().iter().any(|list| list["producer"] != signer));
+    let indexes = || desk.records().iter().filter(|it| it["kind"] == "input-lists").count();
+    let before = indexes();
+    assert!(desk.test(&[]).is_hit());
+    assert_eq!(indexes(), before, "a hit fetches nothing from the laptop");
     laptop.stop();
     desk.ok(&["peers", "expel", "laptop"]);
     assert!(desk.test(&[]).is_hit());
