@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use crate::commands::key::input::{self, Input, Kind};
+use crate::id::Digest;
 use crate::memo::state::{self, SEPARATOR};
 
 /// How an input of a failure relates to a pass.
@@ -51,7 +52,7 @@ impl<'a> PassInputs<'a> {
             }
             // The failure may have found an entry that the pass has made, and so leaves out.
             Kind::Listing => self.find(subject, &[Kind::Listing]).is_some_and(|(own, _)| {
-                excluded(own).all(|name| excluded(input).any(|other| other == name))
+                details(own).all(|name| details(input).any(|other| other == name))
             }),
             // A run has these only if they hinder it, or if its files are of unknown origin.
             Kind::Machine => {
@@ -65,6 +66,16 @@ impl<'a> PassInputs<'a> {
 
     fn overlap_of_path(&self, input: &Input) -> Overlap {
         let path = input.subject();
+        // The pass holds both without the lock file and with the one that it would generate.
+        if input.kind != Kind::LockFile
+            && let Some((own, _)) = self.find(path, &[Kind::LockFile])
+        {
+            let state = details(own).find_map(|it| str::from_utf8(it).ok()?.parse::<Digest>().ok());
+            return match state {
+                Some(state) if input.kind == Kind::State => Overlap::Exact(state.fingerprint()),
+                _ => Overlap::Unrelated,
+            };
+        }
         let has_content = self.find(path, &[Kind::State, Kind::Relocatable, Kind::LockFile]);
         let plain = self.find(path, &[Kind::State, Kind::Existence, Kind::Type]);
         if let Some((_, found)) = plain
@@ -81,9 +92,7 @@ impl<'a> PassInputs<'a> {
         };
         match self.find(dir, &[Kind::Listing]) {
             // The fingerprint of a lock file does not say whether it exists.
-            Some((own, _))
-                if input.kind != Kind::LockFile && excluded(own).all(|it| it != name) =>
-            {
+            Some((own, _)) if input.kind != Kind::LockFile && details(own).all(|it| it != name) => {
                 Overlap::Listed
             }
             _ => Overlap::Unrelated,
@@ -104,7 +113,7 @@ pub(super) fn exists(found: u64) -> bool {
     found != state::absent().fingerprint() && found != state::blocked().fingerprint()
 }
 
-/// The names that a listing leaves out.
-fn excluded(listing: &Input) -> impl Iterator<Item = &[u8]> {
-    listing.name.split(|byte| *byte == SEPARATOR).skip(1)
+/// The names that a listing leaves out, or the state of a lock file.
+fn details(input: &Input) -> impl Iterator<Item = &[u8]> {
+    input.name.split(|byte| *byte == SEPARATOR).skip(1)
 }

@@ -108,7 +108,8 @@ fn failures_after_edits_cost_no_hits() {
 fn a_failure_whose_inputs_are_lost_costs_one_run_with_all_parts() {
     let machine = Machine::new("");
     assert!(machine.behaves("cat source").edit("1").run(&SUITE).is_cached());
-    assert_eq!(machine.behaves("exit 1").edit("2").attempt(&["run", "--no-parts"], &SUITE).code, 1);
+    machine.behaves("cat source; exit 1").edit("2");
+    assert_eq!(machine.attempt(&["run", "--no-parts"], &SUITE).code, 1);
     for list in machine.lists() {
         machine.ok(&["forget", list["request"].as_str().expect("an id")]);
     }
