@@ -63,15 +63,17 @@ impl Lists {
         Self { host: host.for_hints(), key }
     }
 
-    /// Describes the lists of each index of passes or of failures, newest first.
+    /// Describes the lists of each index of passes or of failures, newest first. Unless
+    /// `is_likely`, only the peers that have announced an index are asked.
     pub(crate) async fn summaries(
         &self,
         of_failures: bool,
+        is_likely: bool,
     ) -> Result<Vec<Vec<Summary>>, EvalError> {
         let mut indexes = Vec::new();
         for label in self.labels().await? {
             // Most keys have only the first index. The others must not cost a round trip.
-            let is_announced = of_failures || !indexes.is_empty();
+            let is_announced = !is_likely || !indexes.is_empty();
             indexes
                 .push(self.index(IndexName { label, of_failures }, is_announced).await?.summaries);
         }

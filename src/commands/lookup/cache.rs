@@ -169,7 +169,9 @@ impl<'a> Cache<'a> {
         self.lacks_lists_of_failures = !of_failures && !self.question.is_compiler();
         let in_folder = self.question.part.is_none().then_some(Scope::Folder);
         for scope in [Scope::Shared].into_iter().chain(in_folder) {
-            for mut summaries in self.lists(scope).summaries(of_failures).await? {
+            // Asking all peers for an index that few commands have would wait for a silent one.
+            let is_likely = scope == Scope::Shared && !of_failures;
+            for mut summaries in self.lists(scope).summaries(of_failures, is_likely).await? {
                 let dirs = &self.question.dirs;
                 let exists = |name: &Vec<u8>| dirs.path(name).symlink_metadata().is_ok();
                 summaries.retain(|summary| summary.witnesses.iter().all(exists));
