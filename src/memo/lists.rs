@@ -37,8 +37,6 @@ pub(crate) struct Summary {
     pub(crate) witnesses: Vec<Vec<u8>>,
     /// How long the computation took when the list was added.
     pub(crate) took: Duration,
-    /// When it last failed with this list, in microseconds since 1970.
-    pub(crate) failed_at: Option<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -65,21 +63,19 @@ impl Lists {
         Self { host: host.for_hints(), key }
     }
 
-    /// Describes the lists of each index, newest first. The indexes of failures come last.
+    /// Describes the lists of each index of passes or of failures, newest first. Unless
+    /// `is_likely`, only the peers that have announced an index are asked.
     pub(crate) async fn summaries(
         &self,
-        with_failures: bool,
+        of_failures: bool,
+        is_likely: bool,
     ) -> Result<Vec<Vec<Summary>>, EvalError> {
-        let labels = self.labels().await?;
         let mut indexes = Vec::new();
-        for of_failures in [false].into_iter().chain(with_failures.then_some(true)) {
-            for &label in &labels {
-                // Most keys have only the first index. The others must not cost a round trip.
-                let is_announced = !indexes.is_empty();
-                indexes.push(
-                    self.index(IndexName { label, of_failures }, is_announced).await?.summaries,
-                );
-            }
+        for label in self.labels().await? {
+            // Most keys have only the first index. The others must not cost a round trip.
+            let is_announced = !is_likely || !indexes.is_empty();
+            indexes
+                .push(self.index(IndexName { label, of_failures }, is_announced).await?.summaries);
         }
         Ok(indexes)
     }
@@ -132,14 +128,12 @@ impl Lists {
         let mut summaries = self.index(name, false).await?.summaries;
         let is_same = |other: &Summary| other.list == list && other.witnesses == witnesses;
         let now = crate::node::unix_micros();
-        if has_failed
-            || !summaries.first().is_some_and(is_same)
+        if !summaries.first().is_some_and(is_same)
             || !own.index(name, false).await?.summaries.iter().any(is_same)
         {
             summaries.retain(|other| !is_same(other));
             summaries.truncate(MAX_LISTS - 1);
-            summaries
-                .insert(0, Summary { list, witnesses, took, failed_at: has_failed.then_some(now) });
+            summaries.insert(0, Summary { list, witnesses, took });
             let index = Index { summaries, written_at: now };
             self.index_entry(name)?.put(encode(&index)).await?;
         }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::before::Before;
 use super::download::Downloads;
+use super::failures::Fingerprints;
 use super::verdict::{self, Verdict};
 use crate::client::Host;
 use crate::commands::key::input;
@@ -31,7 +32,7 @@ use crate::id::{ContentId, Digest};
 use crate::limits::MAX_RECORD;
 use crate::memo::entry::{self, Entry, Key};
 use crate::memo::lists::Lists;
-use crate::memo::refuted::{Refuted, UsedPart};
+use crate::memo::refuted::{Refuted, Start, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
 use crate::record::{Evaluated, Record, Root, RootKind, Trace};
@@ -58,15 +59,12 @@ pub(crate) enum Scope {
 /// A list of inputs under one of the keys.
 pub(crate) type ListId = (Scope, Digest);
 
-type Fingerprints = HashMap<Input, Digest, foldhash::fast::RandomState>;
-
 /// The state of one list of inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) scope: Scope,
     digest: Digest,
-    /// Only for the list of a failure: the digest of a pass that has read the same.
-    read: Option<Digest>,
+    is_of_failure: bool,
 }
 
 impl State {
@@ -77,12 +75,7 @@ impl State {
     ) -> Self {
         let only_failures = input_of_failures();
         let is_of_failure = inputs.clone().any(|(input, _)| *input == only_failures);
-        let read = inputs.clone().filter(|(input, _)| **input != only_failures);
-        Self {
-            scope,
-            digest: state_of(key, inputs),
-            read: is_of_failure.then(|| state_of(key, read)),
-        }
+        Self { scope, digest: state_of(key, inputs), is_of_failure }
     }
 }
 
@@ -102,8 +95,11 @@ pub(crate) struct Cache<'a> {
     keys: [Digest; 2],
     /// The lists that the present lookup has not tried yet.
     untried: VecDeque<ListId>,
-    /// Those of its lists with which a run has failed, each with the time of that.
-    failed: Vec<(ListId, u64)>,
+    /// Whether those of failures are still to be added. Their holder may be away, and a pass must
+    /// not wait for it.
+    lacks_lists_of_failures: bool,
+    /// What a run after it knows.
+    start: Start,
     /// The states that it has found so far. They are those from before the command's run.
     pub(crate) states: Vec<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
@@ -140,7 +136,8 @@ impl<'a> Cache<'a> {
             question,
             keys: [key, folder_key(key, &question.dirs)],
             untried: VecDeque::new(),
-            failed: Vec::new(),
+            lacks_lists_of_failures: false,
+            start: Start::default(),
             states: Vec::new(),
             fingerprints: HashMap::default(),
             looked_up_at: SystemTime::UNIX_EPOCH,
@@ -160,37 +157,52 @@ impl<'a> Cache<'a> {
 
     /// Begins a lookup. `first` is tried before the lists that the keys lead to.
     pub(crate) async fn begin(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
-        (self.untried, self.failed, self.states, self.fingerprints) = Default::default();
+        (self.untried, self.states, self.fingerprints) = Default::default();
         self.looked_up_at = crate::commands::wall_clock();
         self.untried.extend(first);
+        self.queue_lists(false).await?;
+        self.load_refutations().await
+    }
+
+    /// Adds the lists of passes or of failures to those that are to be tried.
+    async fn queue_lists(&mut self, of_failures: bool) -> Result<(), EvalError> {
+        self.lacks_lists_of_failures = !of_failures && !self.question.is_compiler();
         let in_folder = self.question.part.is_none().then_some(Scope::Folder);
         for scope in [Scope::Shared].into_iter().chain(in_folder) {
-            for mut summaries in self.lists(scope).summaries(!self.question.is_compiler()).await? {
+            // Asking all peers for an index that few commands have would wait for a silent one.
+            let is_likely = scope == Scope::Shared && !of_failures;
+            for mut summaries in self.lists(scope).summaries(of_failures, is_likely).await? {
                 let dirs = &self.question.dirs;
                 let exists = |name: &Vec<u8>| dirs.path(name).symlink_metadata().is_ok();
                 summaries.retain(|summary| summary.witnesses.iter().all(exists));
                 self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
                 for summary in summaries.iter().take(MAX_LISTS_TRIED) {
-                    self.failed.extend(summary.failed_at.map(|at| ((scope, summary.list), at)));
                     if !self.untried.contains(&(scope, summary.list)) {
                         self.untried.push_back((scope, summary.list));
                     }
                 }
             }
         }
-        self.load_refutations().await
+        Ok(())
     }
 
     /// The state of the next list, newest first.
     pub(crate) async fn next_state(&mut self) -> Result<Option<State>, EvalError> {
-        while let Some(list) = self.untried.pop_front() {
+        loop {
+            if self.untried.is_empty() && self.lacks_lists_of_failures {
+                Box::pin(self.queue_lists(true)).await?;
+            }
+            let Some(list) = self.untried.pop_front() else { return Ok(None) };
             if let Some((state, inputs)) = self.state_of_list(list).await? {
+                // The first list may be that of a failure, and so come twice.
+                if self.states.contains(&state) {
+                    continue;
+                }
                 self.states.push(state);
                 self.latest = Some((list, inputs));
                 return Ok(Some(state));
             }
         }
-        Ok(None)
     }
 
     /// `None` if the list is lost.
@@ -220,13 +232,17 @@ impl<'a> Cache<'a> {
             let entry = self.entry(ANSWER_KIND, state)?;
             let found = self.downloads.fresh_answer(&entry, &mut self.declined).await?;
             if let Some(crate::eval::Answer { reply, origin, .. }) = found {
-                let (ended_at, parts) = Manifest::end_and_parts_of(&reply);
-                if !self.holds(reply.status.is_ok().then_some(ended_at), &parts).await? {
+                let (start, parts) = Manifest::start_and_parts_of(&reply);
+                if !self.holds(reply.status.is_ok(), &start, &parts).await? {
                     continue;
                 }
                 if self.question.part.is_some() {
                     let Some(record) = self.host.record_of(entry.id).await? else { continue };
-                    self.part = Some(self.as_part(state, &reply, Some(&record))?);
+                    let mut part = self.as_part(state, &reply, Some(&record))?;
+                    // It was held against the accepted failures, but not against the others.
+                    part.start = start;
+                    part.start.learn(&self.refuted);
+                    self.part = Some(part);
                 }
                 self.answer = Some((entry.id, origin));
                 if let Some((list, inputs)) = self.latest.take()
@@ -250,7 +266,11 @@ impl<'a> Cache<'a> {
 
     /// Records the answer of a run, unless `conflicts` objects.
     pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
-        let Answer { reply, inputs, for_replay, doubt, unfit, .. } = answer;
+        let Answer { mut reply, inputs, for_replay, doubt, unfit, .. } = answer;
+        Manifest::set_start(&mut reply, self.start.clone());
+        if !reply.status.is_ok() {
+            self.announce_failure(inputs.clone()).await;
+        }
         if self.has_read_an_edit(&inputs) {
             self.states.clear();
         }

@@ -32,7 +32,7 @@ use self::running::Running;
 use self::shares::Shares;
 pub(crate) use self::stand_in::stand_in;
 pub(crate) use self::store::PartCache;
-use self::store::Store;
+use self::store::{Store, Unrecorded};
 use super::config::part::{PartKind, PartRule};
 use super::key::question::Question;
 use super::lookup::cache::{Before, Cache, Used};
@@ -299,9 +299,9 @@ impl<'a, 'w> Parts<'a, 'w> {
             return self.store.decline(question.line(), Unrecordable::Unwritable);
         }
         // A failed check is noted, so that a later success is known to be luck. Other failures
-        // only refute answers.
+        // only end passes.
         let is_unwanted = end.code != Some(0) && !question.is_check;
-        if is_unwanted && running.before.is_new() {
+        if is_unwanted && question.is_compiler() && running.before.is_new() {
             return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::Failed));
         }
         if let Some((rule, line)) = self.processes[self.current].rule
@@ -315,6 +315,8 @@ impl<'a, 'w> Parts<'a, 'w> {
         }
         let End { code, has_crashed, .. } = end;
         let inner = self.parts_within(&running);
+        let is_compared = code != Some(0) || !question.is_implicit();
+        let read = if is_compared { running.with(|it| it.inputs_seen()) } else { None };
         let has_flaky_part = !question.is_implicit() && self.store.flaky > running.flaky_before;
         let unfit = Unrecordable::of_comparable(has_crashed, has_flaky_part);
         let (reason, inputs) = match running.finish(end, share, self.writes, inner) {
@@ -329,15 +331,15 @@ impl<'a, 'w> Parts<'a, 'w> {
             }
             Err(reason) => (reason, None),
         };
-        // A signal counts too, since a script may have ended a test that hung.
-        if code != Some(0) {
-            self.store.note_failure(
-                &question,
-                running.before,
-                code.unwrap_or(1),
-                &reason,
-                inputs.as_ref(),
-            );
+        match read {
+            Some(read) if code == Some(0) => self.store.note_pass(&question, running.before, read),
+            // A signal counts too, since a script may have ended a test that hung.
+            Some(read) => {
+                let failure =
+                    Unrecorded { status: code.unwrap_or(1), reason: &reason, inputs, read };
+                self.store.note_failure(&question, running.before, failure);
+            }
+            None => {}
         }
         self.store.decline(question.line(), reason);
     }

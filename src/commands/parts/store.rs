@@ -17,6 +17,7 @@ use crate::commands::key::input::Inputs;
 use crate::commands::key::question::Question;
 use crate::commands::lookup::cache::{Before, Cache};
 use crate::commands::lookup::download::Downloads;
+use crate::commands::lookup::failures;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
 use crate::error::EvalError;
@@ -35,6 +36,16 @@ pub(crate) struct PartCache {
     pub(crate) is_fresh: bool,
     /// The share of them that run although they are cached.
     pub(crate) verified_percent: f64,
+}
+
+/// The failure of a part that has no answer.
+pub(super) struct Unrecorded<'a> {
+    pub(super) status: i32,
+    pub(super) reason: &'a Unrecordable,
+    /// All its inputs, if they are known.
+    pub(super) inputs: Option<Inputs>,
+    /// The files that it was seen to read.
+    pub(super) read: Inputs,
 }
 
 type Commit = JoinHandle<Committed>;
@@ -128,20 +139,38 @@ impl Store {
             .push_back((question, self.runtime.spawn_blocking(move || runtime.block_on(commit()))));
     }
 
+    /// Notes a part that has passed without an answer, for comparing with its later failures.
+    pub(super) fn note_pass(&mut self, question: &Question, before: Before, mut read: Inputs) {
+        failures::remove_secrets(&mut read, question);
+        let host = self.cache.host.clone();
+        let list = self.call(Box::pin(async {
+            let (list, stored) = failures::store_list(&host, &read).await;
+            stored.map(|()| list)
+        }));
+        self.used.push(before.into_unrecorded_pass(list));
+    }
+
     /// Refutes the answers of a part that has failed, and has no answer of its own.
     pub(super) fn note_failure(
         &mut self,
         question: &Question,
         before: Before,
-        status: i32,
-        reason: &Unrecordable,
-        inputs: Option<&Inputs>,
+        failure: Unrecorded<'_>,
     ) {
+        let Unrecorded { status, reason, inputs, read } = failure;
         let host = self.cache.host.clone();
         let mut cache = Cache::new(&host, question);
         cache.resume(before);
         cache.downloads = self.downloads.clone();
-        let is_flaky = self.call(Box::pin(cache.note_unrecorded(status, reason, inputs)));
+        let is_flaky = self.call(Box::pin(async {
+            match &inputs {
+                Some(inputs) => cache.announce_failure(inputs.clone()).await,
+                // A script may have ended a test that hung.
+                None if reason.is_due_to_caller() && *reason != Unrecordable::Signal => {}
+                None => cache.announce_unrecorded_failure(read, reason).await,
+            }
+            cache.note_unrecorded(status, reason, inputs.as_ref()).await
+        }));
         self.flaky += usize::from(is_flaky == Some(true));
     }
 

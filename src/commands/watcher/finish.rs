@@ -123,6 +123,15 @@ impl Watcher<'_> {
         self.unrecordable.is_none()
     }
 
+    /// The inputs that the events show, even if the command has no answer.
+    pub(in crate::commands) fn inputs_seen(&self) -> Inputs {
+        let files = self.accessed.iter().filter_map(|(path, it)| self.input_for(path, it));
+        let mut inputs = self.other_inputs.clone();
+        inputs.extend(files.chain(self.listing_inputs().unwrap_or_default().into_values()));
+        self.add_surroundings(&mut inputs);
+        inputs
+    }
+
     /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.
     pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
         let dirs = &self.question.dirs;
