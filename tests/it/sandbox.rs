@@ -163,10 +163,10 @@ fn a_change_of_a_directory_before_the_input_ends_gets_a_warning() {
 #[cfg(unix)]
 #[test]
 fn all_jobs_get_a_shared_pipe() {
-    let rot13 = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/guests/rot13.wasm");
+    let wordfreq = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/guests/wordfreq.wasm");
     let home = home();
-    let map = ["map", "--stdin", "/dev/stdin", "--file", "x={}", rot13, ":::", "d/a", rot13];
+    let map = ["map", "--stdin", "/dev/stdin", wordfreq, ":::", "1", "2"];
     let mut map = home.command(&map).stdin(Stdio::piped()).spawn().unwrap();
     map.stdin.as_mut().unwrap().write_all(b"ab").unwrap();
-    assert_eq!(ended(&map.wait_with_output().unwrap()).0, "nono");
+    assert_eq!(ended(&map.wait_with_output().unwrap()).0.matches("ab").count(), 2);
 }

@@ -150,7 +150,10 @@ impl<'a> Comparison<'a> {
         if self.refuted.unknown_to(pass, self.host).next().is_none() {
             return Ok(None);
         }
-        let read: List = inputs.iter().map(|it| (it.clone(), found[it].fingerprint())).collect();
+        let read: List = inputs
+            .iter()
+            .filter_map(|it| Some((it.clone(), found.get(it)?.fingerprint())))
+            .collect();
         self.compare(pass, &read, environment).await
     }
 

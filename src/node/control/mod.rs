@@ -94,10 +94,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::GetOnTerms(id, accept, terms) => {
             Response::Answer(Box::new(node.get_on_terms(id, accept, terms).await?))
         }
-        Call::WithdrawReplaced(id) => {
-            node.withdraw_replaced(id).await?;
-            Response::Done
-        }
+        Call::WithdrawReplaced(id) => node.withdraw_replaced(id).await.map(|()| Response::Done)?,
         Call::Trust(call) => match node.trust_call(call).await {
             // Clients fail over only on errors of this type.
             Err(super::FleetError::Node(error)) => return Err(error.into()),

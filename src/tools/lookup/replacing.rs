@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::Asked;
-use crate::cassette::Selection;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::dependency::Dependency;
+use crate::node::Selection;
 use crate::node::control::calls;
 use crate::node::forget::CallResults;
 use crate::record::{Root, RootKind, Trace};

@@ -19,19 +19,19 @@ fn review(node: &Host, now: u32, other: Option<&'static str>) -> Tool<(), u32, T
 }
 
 fn write(fleet: &Fleet, index: usize, file: &str, text: &str) {
-    std::fs::write(fleet.workspace(index).join(file), text).unwrap();
+    std::fs::write(fleet.workspace(index).join(file), text).expect("written");
 }
 
 async fn call(fleet: &Fleet, index: usize, config: &str, now: u32) -> u32 {
     write(fleet, index, "config", config);
     let call = move |node: Host| async move { review(&node, now, None).call(&()).await };
-    fleet.spawn(index, call).join().await.unwrap().value
+    fleet.spawn(index, call).join().await.expect("it answers").value
 }
 
 async fn refresh(fleet: &Fleet, index: usize, other: Option<&'static str>) {
     write(fleet, index, "config", "b");
     let refresh = move |node: Host| async move { review(&node, 3, other).refresh(&()).await };
-    fleet.spawn(index, refresh).join().await.unwrap();
+    fleet.spawn(index, refresh).join().await.expect("it succeeds");
     fleet.sleep(5 * SECOND).await;
 }
 
@@ -127,7 +127,7 @@ async fn on<T: 'static>(
 }
 
 async fn forget_config(node: Host) {
-    node.forget(Forget::Read("config".to_owned())).await.unwrap();
+    node.forget(Forget::Read("config".to_owned())).await.expect("it succeeds");
 }
 
 #[test]

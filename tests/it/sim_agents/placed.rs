@@ -9,7 +9,7 @@ use super::{SECOND, model};
 /// Has node 0 call the model of node 1, a second from now. Gives whether that succeeds.
 async fn place_call(fleet: &Fleet) -> Agent<bool> {
     fleet.spawn(1, async |node: Host| {
-        let _offered = model(&node).offer().await.unwrap();
+        let _offered = model(&node).offer().await.expect("it succeeds");
         std::future::pending::<()>().await;
     });
     fleet.sleep(10 * SECOND).await;

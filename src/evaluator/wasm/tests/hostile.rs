@@ -101,7 +101,7 @@ fn too_many_open_descriptors_are_an_errno() {
 }
 
 #[test]
-fn too_many_files_are_an_errno() {
+fn too_many_files_are_a_limit_and_in_abi_2_an_errno() {
     // Creates and closes empty files with different names.
     let body = "(local $errno i32) (local $n i32)
         (loop $more
@@ -120,7 +120,10 @@ fn too_many_files_are_an_errno() {
           (local.set $n (i32.add (local.get $n) (i32.const 1)))
           (br_if $more (i32.eqz (local.get $errno))))
         (call $proc_exit (i32.add (i32.mul (local.get $n) (i32.const 1000)) (local.get $errno)))";
-    let reply = run(command(body)).unwrap();
+    let mut request = command(body);
+    assert_eq!(run(request.clone()), Err(crate::error::LimitHit::Files { bound: 4_096 }.into()));
+    request.program.abi = 2;
+    let reply = run(request).unwrap();
     assert_eq!(reply.status, Status::Exit((4_096 + 1) * 1_000 + 51));
     assert_eq!(reply.files.len(), crate::limits::MAX_OUTPUT_FILES);
     assert!(reply.files.is_sorted_by(|a, b| a.path < b.path));

@@ -93,7 +93,7 @@ fn a_run_that_is_given_a_stored_time_does_not_use_it_again() {
         modified(fs, "m.py")
     };
     let first = time_of_new_file(&[]);
-    assert_eq!(first, 1_453_183_665 * SECOND, "part of the ABI");
+    assert_eq!(first, 1_800_338_865 * SECOND, "part of the ABI");
     let second = time_of_new_file(&[("m.pyc", &first.to_string())]);
     assert_ne!(first, second);
     assert_ne!(second, time_of_new_file(&[("m.pyc", &second.to_string())]));
