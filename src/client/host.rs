@@ -467,7 +467,6 @@ impl Host {
     }
 
     /// As [`Self::call`]. `None` if the node's version is too old for the call.
-    #[cfg(feature = "cli")]
     pub(crate) async fn call_if_known<T>(&self, call: Typed<T>) -> Result<Option<T>, ClientError> {
         match self.call(call).await {
             Err(ClientError::OtherVersion { .. }) => Ok(None),
