@@ -7,6 +7,7 @@
 import { setTimeout } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 
+import { NOTICE_MILLIS, noteAbandoned, takeAbandoned } from "./abandoned.js";
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
 import { type Answer, type Definition, tapeOf } from "./definition.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
@@ -179,7 +180,14 @@ export class Exchange {
   async #lookUp(mayRetry: boolean): Promise<Found> {
     let event: Event;
     try {
+      const isFirstEvent = this.#tool.isStream && !this.#response;
+      const isRetry = isFirstEvent && takeAbandoned(this.question.withoutPolicy);
       event = await this.#event();
+      if (isRetry && event.name === "item") {
+        this.#hangUp();
+        await setTimeout(NOTICE_MILLIS);
+        event = await this.#event();
+      }
     } catch (error) {
       const wasConnected = this.#response !== undefined;
       this.#hangUp();
@@ -332,6 +340,7 @@ export class Exchange {
 
   /** Abandons the claim, if there is one. */
   #hangUp(): void {
+    if (this.#claim && this.#items.length > 0) noteAbandoned(this.question.withoutPolicy);
     this.#response?.close();
     this.#response = this.#claim = undefined;
   }
@@ -398,6 +407,7 @@ export class Exchange {
       const { name, data } = await response.event();
       if (["end", "env", "error"].includes(name)) {
         await response.drain();
+        this.#claim = undefined;
         this.#hangUp();
       }
       if (name === "error") throw errorOf(data);

@@ -2,6 +2,7 @@ import { deepEqual, equal, match, notEqual, ok, rejects, throws } from "node:ass
 import { spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { IncomingMessage } from "node:http";
 import { type AddressInfo, createServer } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -219,6 +220,18 @@ test("a stream is cached only if it is complete", async () => {
   }
   for await (const letter of letters("cd")) if (letter === "c") break;
   deepEqual([await collect(letters("cd")), ran.length], [["c", "d"], 5]);
+});
+
+test("a retry may reach the node before the end of its broken stream", async ({ mock }) => {
+  const first = letters("xy");
+  equal((await first.next()).value, "x");
+  const destroy = mock.method(IncomingMessage.prototype, "destroy", () => undefined);
+  await first.return(0);
+  destroy.mock.restore();
+  const retry = collect(letters("xy"));
+  await setTimeout(100);
+  for (const call of destroy.mock.calls) (call.this as IncomingMessage).destroy();
+  deepEqual([await retry, ran], [["x", "y"], ["xy", "xy"]]);
 });
 
 test("a second consumer shares a stream, and does not wait for the first", async () => {

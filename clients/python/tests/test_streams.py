@@ -12,6 +12,7 @@ from support import ROOT, ran
 
 import evalmesh
 from evalmesh import Call, tool
+from evalmesh._http import Connection
 
 pytestmark = pytest.mark.usefixtures("node")
 WORDFREQ = ROOT / "examples/guests/wordfreq.wasm"
@@ -49,6 +50,25 @@ def test_a_stream_that_fails_or_is_left_is_not_cached():
     assert next(tokens("cd")) == Token("c")
     assert list(tokens("cd")) == [Token("c"), Token("d")]
     assert len(ran) == 4
+
+
+def test_a_retry_may_reach_the_node_before_the_end_of_its_broken_stream(monkeypatch):
+    first, closed = tokens("xy"), []
+    assert next(first) == Token("x")
+    with monkeypatch.context() as patch:
+        patch.setattr(Connection, "close", lambda connection: closed.append(connection))
+        first.close()
+    read_event = Connection.event
+
+    async def close_late(connection):
+        event = await read_event(connection)
+        while closed:
+            closed.pop().close()
+        return event
+
+    monkeypatch.setattr(Connection, "event", close_late)
+    assert list(tokens("xy")) == [Token("x"), Token("y")]
+    assert ran == ["xy", "xy"]
 
 
 def test_a_consumer_does_not_wait_for_its_own_stream():

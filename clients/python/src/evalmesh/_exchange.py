@@ -10,7 +10,7 @@ import time
 import weakref
 from typing import TYPE_CHECKING, Any
 
-from . import _former, _http, _inputs, _models, _node, _results, _resume, _variants
+from . import _abandoned, _former, _http, _inputs, _models, _node, _results, _resume, _variants
 from ._call import Call, read_locally
 from ._definition import Answer, Definition, Misfit, with_environment
 from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
@@ -131,6 +131,8 @@ class Exchange:
 
     def _hang_up(self) -> None:
         """Abandons the claim, if there is one."""
+        if self._claim and self._items:
+            _abandoned.note(self.request)
         response, self._response, self._claim = self._response, None, None
         if response:
             response.close()
@@ -198,6 +200,7 @@ class Exchange:
             name, data = await self._response.event()
             if name in ("end", "env", "error"):
                 await self._response.drain()
+                self._claim = None
                 self._hang_up()
             if name == "env":
                 self.tool.variables.update(data["names"])
@@ -316,14 +319,20 @@ class Exchange:
     async def _look_up(self) -> list[Any]:
         for may_retry in (True, False):
             try:
+                is_retry = not self._response and _abandoned.take(self.request)
                 name, data = await self._event()
+                if is_retry and name == "item":
+                    self._hang_up()
+                    await self._sleep(_abandoned.NOTICE_SECONDS)
+                    name, data = await self._event()
             except Unavailable as error:
                 was_connected = self._response is not None
                 self._hang_up()
                 if self._given:
                     raise
                 if may_retry and was_connected and not isinstance(error, Unresponsive):
-                    await self._let_payer_go_first()
+                    if self._is_paid():
+                        await self._sleep(_resume.HEAD_START_SECONDS)
                     continue
                 if self._policy in ("replay", "once"):
                     raise Unavailable(f"cannot replay `{self.tool.name}`: {error}") from None
@@ -350,15 +359,13 @@ class Exchange:
     def _tape(self) -> str | None:
         return self.request.get("tape")
 
-    async def _let_payer_go_first(self) -> None:
-        if not self._is_paid():
-            return
+    async def _sleep(self, seconds: float) -> None:
         if self._blocking:
-            time.sleep(_resume.HEAD_START_SECONDS)  # noqa: ASYNC251 (no event loop runs here)
+            time.sleep(seconds)  # noqa: ASYNC251 (no event loop runs here)
         else:
             import asyncio
 
-            await asyncio.sleep(_resume.HEAD_START_SECONDS)
+            await asyncio.sleep(seconds)
 
     def _answer_of(self, end: dict[str, Any]) -> Answer[Any]:
         if "failure" in end:
