@@ -84,7 +84,7 @@ impl Cassette {
     pub(super) fn is_cut_off(&self, record: &Record) -> bool {
         self.cutoffs(record.trace.as_ref()).iter().any(|Cutoff { retraction, is_replacement }| {
             let covers_others = if *is_replacement {
-                self.follows(retraction, record.label())
+                self.follows(&self.inner.retractions.read(), retraction, record.label())
             } else {
                 retraction.by == self.inner.ledger.node()
             };
@@ -104,8 +104,9 @@ impl Cassette {
         now: u64,
     ) -> u64 {
         let has_say = |it: &Cutoff| {
+            let set = self.inner.retractions.read();
             it.retraction.concerns(self.inner.ledger.node())
-                || (it.is_replacement && self.follows(&it.retraction, self.own_label()))
+                || (it.is_replacement && self.follows(&set, &it.retraction, self.own_label()))
         };
         let times = self.cutoffs(trace).into_iter().filter(has_say).map(|it| it.retraction.until);
         match times.max() {

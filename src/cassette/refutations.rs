@@ -237,11 +237,15 @@ impl Refutations {
         };
         // The broken machine is the other one if it has failed first.
         let is_expelled_other = |node| refutation.is_against(node) && !is_present(node);
+        let is_dropped_other = |prefix: &[u8]| {
+            refutation.is_against_prefix(prefix) && !is_present(refutation.other(members))
+        };
         matches!(refutation.finding, Finding::Flaky | Finding::Reported)
             && Duration::from_micros(self.now.saturating_sub(refutation.at)) < OPEN_FOR
             && is_present(refutation.by)
             && !self.of(refutation.subject).any(clears)
             && !members.revoked().into_iter().any(is_expelled_other)
+            && !members.dropped().any(|prefix| is_dropped_other(&prefix))
     }
 
     fn of(&self, subject: Subject) -> impl Iterator<Item = &Refutation> {

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{ContentId, NodeId};
-use crate::message::{LabelHash, Refutation, Retraction, RetractionSummary};
+use crate::message::{Finding, LabelHash, Refutation, Retraction, RetractionSummary, Subject};
+use crate::request::Label;
 
 /// Retractions that are kept within one budget, in about 25 MB. The oldest go first.
 const MAX_PER_BUDGET: usize = 64 * 1024;
@@ -55,6 +56,17 @@ impl RetractionSet {
     ) -> impl Iterator<Item = &Retraction> {
         let numbers = self.by_question.range((first, 0)..=(last, u64::MAX));
         numbers.map(|(_, number)| &self.by_number[number])
+    }
+
+    /// Whether its signer has stated that a retraction has this label.
+    pub(super) fn was_labelled(&self, retraction: &Retraction, label: Label) -> bool {
+        let statements = self.of_question(Subject::of_signer(retraction.by).id());
+        statements.filter_map(Refutation::of).any(|it| {
+            it.finding == Finding::Labelled
+                && it.by == retraction.by
+                && it.at >= retraction.until
+                && it.has_label(label)
+        })
     }
 
     /// The oldest refutation of each budget that is full. Earlier ones may have been dropped.

@@ -13,13 +13,15 @@ use std::io;
 use super::provenance::record_at;
 use super::reader::{Cassette, CassetteError};
 use super::refutations::CLOCK_MARGIN_MICROS;
+use super::retraction_set::RetractionSet;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::identity::{Signer, Verifier};
 use crate::ledger::ReadError;
 use crate::limits::MAX_RETRACTED;
 use crate::membership::Members;
 use crate::message::{
-    CheckedRetractions, Refutation, Retraction, RetractionMessage, StoredRetractions,
+    CheckedRetractions, Finding, Refutation, Retraction, RetractionMessage, StoredRetractions,
+    Subject,
 };
 use crate::record::Record;
 use crate::request::{Accept, Class, Label};
@@ -31,29 +33,69 @@ impl Cassette {
     }
 
     fn is_withdrawn_by_id(&self, record: &Record) -> bool {
-        self.inner.retractions.any(record.request, |it| {
+        if self.inner.retractions.is_empty() {
+            return false;
+        }
+        let set = self.inner.retractions.read();
+        set.of_question(record.request).any(|it| {
             let is_named = it.concerns(record.producer) && it.answer == record.answer();
             record.observed_at <= it.until
-                && (is_named || self.outdates(it, &record.class, record.label()))
+                && (is_named || self.outdates(&set, it, &record.class, record.label()))
         })
     }
 
     /// Whether a retraction also covers the earlier answers of others. An observation has replaced
     /// them, and they must not come back. A node that would not have used it keeps them.
-    fn outdates(&self, retraction: &Retraction, class: &Class, label: Option<Label>) -> bool {
-        *class == Class::Observed && self.follows(retraction, label)
+    fn outdates(
+        &self,
+        set: &RetractionSet,
+        retraction: &Retraction,
+        class: &Class,
+        label: Option<Label>,
+    ) -> bool {
+        *class == Class::Observed && self.follows(set, retraction, label)
     }
 
     /// Whether the signer's new answer takes the place of a record with this label here.
-    pub(super) fn follows(&self, retraction: &Retraction, label: Option<Label>) -> bool {
-        let members = self.trust().map(|trust| trust.members);
-        let signers_label = members.as_ref().and_then(|it| it.label(retraction.by));
+    pub(super) fn follows(
+        &self,
+        set: &RetractionSet,
+        retraction: &Retraction,
+        label: Option<Label>,
+    ) -> bool {
+        if retraction.of_anybody && label.is_some() {
+            return true;
+        }
+        let present_label = self.trust().and_then(|trust| trust.members.label(retraction.by));
+        let has_label = |label| present_label == Some(label) || set.was_labelled(retraction, label);
         // Nodes with the record's label would not have used it, and may ask this node.
-        if label.is_some() && signers_label != label {
+        if !label.is_none_or(has_label) {
             return false;
         }
-        let accepts = |it: &Accept| it.allows(retraction.by) || it.lists_label(signers_label);
-        retraction.by == self.inner.ledger.node() || self.inner.accept.get().is_none_or(accepts)
+        let Some(Accept::Only(ids)) = self.inner.accept.get() else { return true };
+        retraction.by == self.inner.ledger.node()
+            || ids.contains(&retraction.by)
+            || ids.iter().copied().filter_map(Label::of_id).any(has_label)
+    }
+
+    /// Signs that this node's retractions up to this time have its label. The fleet forgets that of
+    /// a former member, which must not revive what it has replaced.
+    pub(crate) fn sign_own_label(&self, signer: &dyn Signer, until: u64) -> Option<Retraction> {
+        let me = signer.node();
+        let label = self.trust()?.members.label(me)?;
+        let plain = Refutation::new(me, Subject::of_signer(me), Finding::Labelled, until);
+        Some(plain.with_details(Some(label), me, "").sign(signer))
+    }
+
+    /// Whether a retraction that counts here names this answer. It needs no record, and ignores
+    /// times, so it is for answers that no two runs share.
+    pub(crate) fn is_retracted_by_name(&self, id: ContentId, answer: Digest) -> bool {
+        if self.is_retracted(id, answer) {
+            return true;
+        }
+        let set = self.inner.retractions.read();
+        let mut naming = set.of_question(id).filter(|it| it.answer == answer);
+        naming.any(|it| it.of_anybody || self.follows(&set, it, self.own_label()))
     }
 
     /// The earliest time of an observation that is not replaced for a caller with this `accept`.
@@ -66,12 +108,12 @@ impl Cassette {
         let Some(trust) = self.trust().filter(|it| !it.members.labels_in_force().is_empty()) else {
             return 0;
         };
+        let set = self.inner.retractions.read();
         let replaces = |it: &&Retraction| {
             it.answer == Retraction::NO_ANSWER
                 && trust.members.is_source(trust.me, accept, it.by)
-                && self.follows(it, self.own_label())
+                && self.follows(&set, it, self.own_label())
         };
-        let set = self.inner.retractions.read();
         let relevant = set.of_question(id).filter(replaces);
         relevant.map(|it| it.until.saturating_add(1)).max().unwrap_or(0)
     }
@@ -85,7 +127,7 @@ impl Cassette {
     pub(super) fn first_valid_time(&self, id: ContentId, class: &Class) -> u64 {
         let (me, set) = (self.inner.ledger.node(), self.inner.retractions.read());
         let covers =
-            |it: &&Retraction| it.concerns(me) || self.outdates(it, class, self.own_label());
+            |it: &&Retraction| it.concerns(me) || self.outdates(&set, it, class, self.own_label());
         let relevant = set.of_question(id).filter(covers);
         relevant.map(|it| it.until.saturating_add(1)).max().unwrap_or(0)
     }

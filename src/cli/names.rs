@@ -129,6 +129,16 @@ impl FromStr for Whose {
 }
 
 impl Whose {
+    /// Without the option, `EVALMESH_ACCEPT` holds. A node that runs already has not read it.
+    pub(super) fn or_variable(given: Option<Accept>) -> Result<Option<Accept>, Failure> {
+        let text = std::env::var("EVALMESH_ACCEPT").unwrap_or_default();
+        if given.is_some() || text.is_empty() {
+            return Ok(given);
+        }
+        let invalid = |why| Failure::new(exit::USAGE, format!("EVALMESH_ACCEPT: {why}"), None);
+        text.parse().map(Some).map_err(invalid)
+    }
+
     pub(super) fn resolve(given: Option<&Self>, data: &DataDir) -> Result<Option<Accept>, Failure> {
         let Some(Self(text)) = given else { return Ok(None) };
         if let Ok(accept) = text.parse() {

@@ -65,6 +65,9 @@ use crate::node::ArgumentCopies;
 use crate::node::activity::{self, Reason};
 use crate::reply::Status;
 
+/// A nested `evalmesh run --local` looks for this file. That makes it an input of all commands
+/// around it, whether they have parts or not.
+pub(crate) const LOCAL_RUN_MARKER: &str = "/.evalmesh-local-run";
 /// File times come from a coarse clock, which lags the system clock by up to one kernel tick.
 const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
 /// How long a node may take to record an answer after its command has ended.
@@ -139,6 +142,8 @@ pub(crate) enum Provenance {
 pub(crate) enum Forgotten {
     /// The ids of the answers that it has retracted.
     Answers(Vec<ContentId>),
+    /// No list of the command's inputs was found, so nothing could be retracted.
+    UnknownInputs,
     /// The command was flaky. Only an administrator can clear the refutations of others.
     Refutation { is_cleared: bool },
 }
@@ -279,7 +284,7 @@ async fn commit(
     failed_on: Option<Inputs>,
     status: ExitStatus,
 ) -> Result<ListId, Unrecordable> {
-    let mut answer = match answer {
+    let mut answer = match answer.and_then(|answer| check_scope(cache, answer)) {
         Ok(answer) => answer,
         Err(reason) if reason.is_due_to_caller() => return Err(reason),
         Err(reason) => {
@@ -297,6 +302,16 @@ async fn commit(
     let always_runs = answer.always_runs.take();
     let committed = cache.commit(answer).await;
     always_runs.map_or(committed, |option| Err(Unrecordable::AlwaysRuns(option)))
+}
+
+/// Keeps the output and the files of a nested `--local` run from the fleet.
+fn check_scope(cache: &Cache<'_>, answer: Answer) -> Result<Answer, Unrecordable> {
+    // The scope of an embedded command is a tool's namespace, which other machines can have too.
+    let is_local = cache.host.scope_of_questions().is_some() && cache.question.embedding.is_none();
+    if !is_local && answer.inputs.keys().any(|input| input.name == LOCAL_RUN_MARKER) {
+        return Err(Unrecordable::AlwaysRuns("--local".to_owned()));
+    }
+    Ok(answer)
 }
 
 /// Compares the inputs of a run with those of the answer before it, if this node has its record.
@@ -363,23 +378,7 @@ pub(crate) async fn forget(
     question: &Question,
 ) -> Result<Forgotten, EvalError> {
     History::open(data_dir, &question.dirs.workspace).forget_runs(question.key());
-    let mut cache = Cache::new(host, question);
-    cache.begin(None).await?;
-    cache.find_all_states().await?;
-    let parts = cache.parts().await?;
-    // A refuted answer is out of use already, except for those who do not accept the refutation.
-    if cache.is_flaky() {
-        cache.clear(&parts).await?;
-        return Ok(Forgotten::Refutation { is_cleared: !cache.is_flaky() });
-    }
-    for id in parts.iter().filter_map(|part| part.answer).collect::<BTreeSet<_>>() {
-        // This fetches it. A hit of the whole has not, and only what is here can be retracted.
-        host.producer_of(id).await?;
-        host.forget(crate::node::Forget::Answer(id)).await?;
-    }
-    let answers = cache.retract(cache.states.iter().copied()).await?;
-    cache.clear(&parts).await?;
-    Ok(Forgotten::Answers(answers))
+    Box::pin(Cache::new(host, question).forget()).await
 }
 
 /// The hash for [`TurnOptions::project_files`].

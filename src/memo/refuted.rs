@@ -94,15 +94,18 @@ impl Start {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsedPart {
     pub(crate) has_passed: bool,
-    /// `None` if it has failed, or cannot be cached on its own.
-    pub(crate) answer: Option<ContentId>,
+    /// The id and the digest. `None` if it has failed, or cannot be cached on its own.
+    pub(crate) answer: Option<(ContentId, Digest)>,
     /// What it has read, if it has passed without an answer.
     pub(crate) list: Option<ListHash>,
     pub(crate) is_compiler: bool,
     /// `None` if its inputs are not known.
     pub(crate) subject: Option<Subject>,
+    /// Its topic, if it has failed without a record. No run is compared with such a failure, so it
+    /// ends when the command turns out to be flaky with any inputs.
+    pub(crate) failed_topic: Option<Topic>,
     pub(crate) start: Start,
-    /// The times of the subject's refutations that came before this run of it.
+    /// The times of its refutations that came before this run of it.
     pub(crate) earlier: Vec<u64>,
     /// These two are `None` if it ran within the command.
     pub(crate) made_at: Option<u64>,
@@ -124,6 +127,15 @@ impl Host {
         }
         let accepts = self.call_if_known(calls::accepts(producers, self.accepted())).await?;
         Ok(accepts.unwrap_or(self.accepted().is_none()))
+    }
+
+    /// Whether the answer of one of these parts has been retracted.
+    pub(crate) async fn has_retracted(&self, parts: &[UsedPart]) -> Result<bool, EvalError> {
+        let answers: Vec<_> = parts.iter().filter_map(|part| part.answer).collect();
+        if answers.is_empty() {
+            return Ok(false);
+        }
+        Ok(self.call_if_known(calls::any_retracted(answers)).await?.unwrap_or(false))
     }
 
     /// Who has made the answer that a lookup gives.
@@ -153,7 +165,15 @@ impl Refuted {
 
     /// Whether this part was refuted since it ran.
     pub(crate) fn has_part(&self, part: &UsedPart) -> bool {
-        part.subject.iter().flat_map(|it| self.times_of(*it)).any(|at| !part.earlier.contains(&at))
+        let of_subject = part.subject.iter().flat_map(|it| self.times_of(*it));
+        let of_topic = part.failed_topic.iter().flat_map(|it| self.flaky_times(*it));
+        of_subject.chain(of_topic).any(|at| !part.earlier.contains(&at))
+    }
+
+    /// When a command was found to be flaky, with any inputs.
+    pub(crate) fn flaky_times(&self, topic: Topic) -> impl Iterator<Item = u64> {
+        let all = self.0.disagreements.iter().filter(move |it| it.subject.topic() == topic);
+        all.filter(|it| matches!(it.finding, Finding::Flaky | Finding::Reported)).map(|it| it.at)
     }
 
     /// The failures of a run's command that it did not know of, newest first.

@@ -277,11 +277,20 @@ impl Node {
         sign: impl FnOnce(&Self) -> Result<Vec<Retraction>, CassetteError> + Send + 'static,
     ) -> Result<(), EvalError> {
         let node = self.clone();
-        let sign =
-            move || Ok(node.cassette().store_retractions(sign(&node).map_err(ledger_error)?));
+        let sign = move || Ok(node.store_own_retractions(sign(&node).map_err(ledger_error)?));
         let (stored, saved) = self.run_blocking(sign).await?;
         self.spread(stored).await?;
         saved.map_err(ledger_error)
+    }
+
+    fn store_own_retractions(
+        &self,
+        mut new: Vec<Retraction>,
+    ) -> (StoredRetractions, io::Result<()>) {
+        if let Some(until) = new.iter().map(|it| it.until).max() {
+            new.extend(self.cassette().sign_own_label(&self.inner.identity, until));
+        }
+        self.cassette().store_retractions(new)
     }
 
     pub(super) async fn spread(&self, retractions: StoredRetractions) -> Result<(), EvalError> {
@@ -366,7 +375,7 @@ impl Node {
                 signed.extend(retraction.map_err(ledger_error)?);
             }
             let answers: BTreeSet<_> = signed.iter().map(|it| (it.id, it.answer)).collect();
-            Ok((answers, cassette.store_retractions(signed)))
+            Ok((answers, node.store_own_retractions(signed)))
         };
         let (signed, (stored, saved)) = self.run_blocking(sign).await?;
         self.spread(stored).await?;

@@ -44,6 +44,8 @@ pub(crate) enum TrustCall {
     Fail(Subject, ListHash),
     /// The labels that the caller accepts, and that no member has.
     UnknownLabels(Option<Accept>),
+    /// Whether one of these answers is retracted. This node need not hold them.
+    AnyRetracted(Vec<(ContentId, Digest)>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +61,7 @@ pub(crate) enum TrustResponse {
     Accepts(bool),
     Statements(Statements),
     UnknownLabels(Vec<Label>),
+    AnyRetracted(bool),
 }
 
 /// Who has made a record, and under which label.
@@ -92,6 +95,11 @@ impl Node {
             }
             TrustCall::UnknownLabels(accept) => {
                 TrustResponse::UnknownLabels(self.unknown_labels(&or_default(accept)))
+            }
+            TrustCall::AnyRetracted(answers) => {
+                let is_named = move |(id, answer)| node.cassette().is_retracted_by_name(id, answer);
+                let any = self.run_blocking(move || Ok(answers.into_iter().any(is_named)));
+                TrustResponse::AnyRetracted(any.await?)
             }
             TrustCall::Reported => TrustResponse::Disagreements(self.disagreements().await?),
             TrustCall::Refute(findings) => {

@@ -261,7 +261,14 @@ impl Members {
 
     /// Whether a node was put out. The grant of a short-lived member whose time is up is gone.
     pub(crate) fn is_expelled(&self, node: NodeId) -> bool {
-        !self.is_member(node) && self.grants.values().any(|grant| grant.node == node)
+        let dropped = Note::new(Kind::Dropped, 0, node).subject();
+        !self.is_member(node) && self.grants.values().any(|it| [node, dropped].contains(&it.node))
+    }
+
+    /// The starts of the ids of the nodes that have ever gone with an expelled member.
+    pub(crate) fn dropped(&self) -> impl Iterator<Item = notes::Prefix> {
+        let notes = self.grants.values().filter_map(Note::of);
+        notes.filter(|note| note.kind == Kind::Dropped).map(|note| note.about)
     }
 
     /// All nodes with a role.

@@ -18,6 +18,7 @@ use crate::tools::Forget;
 
 /// How many different answers to one question are fetched in order to retract them.
 const MAX_ROUNDS: usize = 32;
+pub(crate) const MEMBER_IS_AWAY: &str = "a member that is away may have it";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -106,20 +107,28 @@ async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
     }
     let holders = node.holders(id).await?.nodes;
     let who = if holders.is_empty() {
-        // A node knows only what members have announced since its own start. Without a fleet, the
-        // call fails.
-        let absent = node.call(calls::absent()).await.unwrap_or_default();
-        if !absent.iter().any(|it| it.role == Role::Member) {
+        // A node knows only what members have announced since its own start.
+        if !is_member_away(node).await {
             return Ok(());
         }
-        "a member that is away may have it".to_owned()
+        MEMBER_IS_AWAY.to_owned()
     } else {
         let ids: Vec<_> = holders.iter().map(|holder| holder.node.short()).collect();
         format!("it is on {}", ids.join(", "))
     };
+    Err(unreachable_holder(&who))
+}
+
+pub(crate) async fn is_member_away(node: &Host) -> bool {
+    // Without a fleet, the call fails.
+    let absent = node.call(calls::absent()).await.unwrap_or_default();
+    absent.iter().any(|it| it.role == Role::Member)
+}
+
+pub(crate) fn unreachable_holder(who: &str) -> Failure {
     let message = format!("the answer is not retracted, because no holder can be reached: {who}");
     let hint = "run this again when `evalmesh peers` shows that machine as connected";
-    Err(Failure::new(exit::NOT_HELD, message, hint))
+    Failure::new(exit::NOT_HELD, message, hint)
 }
 
 /// Says what becomes of the answers that only other machines hold, which are not counted.

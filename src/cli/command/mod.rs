@@ -24,8 +24,9 @@ use std::time::Duration;
 
 use self::text::{one_line, summary};
 use self::unobserved::Unobserved;
+use super::answers::forget::{MEMBER_IS_AWAY, is_member_away, note_reach, unreachable_holder};
 use super::map_job::{JobArgs, Skipped};
-use super::names::{Names, warn_of_unknown_labels};
+use super::names::{Names, Whose, warn_of_unknown_labels};
 use super::node_args::NodeArgs;
 use super::{Failure, exit, logging, note, print_text, runtime};
 use crate::commands;
@@ -92,14 +93,16 @@ impl Options {
 
     /// The `Host` that looks up and records answers through a node.
     fn host(&self, node: &Host, accept: Option<Accept>, data_dir: &Path) -> Result<Host, Failure> {
+        let accept = Whose::or_variable(accept)?;
         let host = node.max_age(self.max_age.unwrap_or(DEFAULT_MAX_AGE));
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
         Ok(if self.local { host.scope(local_scope(data_dir)?) } else { host })
     }
 
-    fn part_cache(&self, host: &Host, policy: Policy) -> Option<PartCache> {
+    fn part_cache(&self, host: &Host, data_dir: &Path, policy: Policy) -> Option<PartCache> {
         (!self.no_parts).then(|| PartCache {
             host: host.clone(),
+            data_dir: data_dir.to_owned(),
             is_fresh: policy == Policy::WriteOnly,
             verified_percent: self.verify.unwrap_or_default(),
         })
@@ -139,10 +142,16 @@ pub(super) struct Invocation<'a> {
     pub(super) job: Option<&'a JobArgs>,
 }
 
+impl Invocation<'_> {
+    /// Whether it cannot be a part, which has the scope and the limits of the outer command.
+    fn has_own_terms(&self) -> bool {
+        self.timeout.is_some() || self.options.local
+    }
+}
+
 /// Runs a command or replays its cached answer. Returns the command's exit status.
 pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
-    let Invocation { argv, mut policy, accept, timeout, options, node, verbosity, job } =
-        invocation;
+    let Invocation { argv, mut policy, timeout, options, node, verbosity, job, .. } = invocation;
     // `--verify` skips the lookup at random, so that the command runs again. If its outcome differs
     // from the cached one, `evalmesh flaky` lists it.
     if options.verify.is_some_and(with_probability) && policy == Policy::Normal {
@@ -150,13 +159,9 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     }
     let is_nested = std::env::var_os(NESTED_RUN_VAR).is_some();
     let must_not_run = policy == Policy::Replay || options.explain || options.forget;
-    // A part has the trust, scope and limits of the outer command, so it cannot ask for its own.
-    let has_own_terms =
-        accept.is_some() || timeout.is_some() || options.max_age.is_some() || options.local;
     if is_nested
         && !must_not_run
-        && !has_own_terms
-        && let Some(ended) = stand_in::run_nested(argv, policy == Policy::WriteOnly)
+        && let Some(ended) = stand_in::run_nested(&invocation, policy)
     {
         return ended;
     }
@@ -174,7 +179,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         note_withheld(&for_tools.clone().unwrap_or_default());
         run_unobserved(argv, timeout, &withheld)
     };
-    let mut question = match cacheable(question, is_nested, has_own_terms) {
+    let mut question = match cacheable(question, is_nested, invocation.has_own_terms()) {
         Ok(question) => question,
         Err(why) if must_not_run => {
             let message = format!("this command cannot be cached here, so it has no answer: {why}");
@@ -204,7 +209,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             Err(error) => return uncached(error.into(), is_news(&data_dir, UNREACHABLE_MARKER)),
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
-        let host = options.host(&host, accept, &data_dir)?;
+        let host = options.host(&host, invocation.accept, &data_dir)?;
         if job.is_none() && (is_verbose || options.explain || host.accepted().is_some()) {
             warn_of_unknown_labels(&host).await;
         }
@@ -220,7 +225,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             }
         };
         let _promise = node.promise_to_restart(&data_dir);
-        let parts = options.part_cache(&host, policy);
+        let parts = options.part_cache(&host, &data_dir, policy);
         let running = Box::pin(commands::run(&host, &data_dir, &question, policy, parts, &on_wait));
         match logging::apart_from_output(running).await {
             Ok(outcome) => {
@@ -296,12 +301,20 @@ async fn print_explanation(
 }
 
 async fn forget(host: &Host, data_dir: &Path, question: &Question) -> Result<u8, Failure> {
+    let may_be_elsewhere = host.scope_of_questions().is_none() && is_member_away(host).await;
     let ids = match commands::forget(host, data_dir, question).await? {
         Forgotten::Answers(ids) => ids,
+        Forgotten::UnknownInputs if may_be_elsewhere => {
+            return Err(unreachable_holder(MEMBER_IS_AWAY));
+        }
+        Forgotten::UnknownInputs => Vec::new(),
         Forgotten::Refutation { is_cleared } => return super::answers::refuted::report(is_cleared),
     };
     print_text(if ids.is_empty() { "there was no answer\n" } else { "retracted\n" })?;
-    super::answers::forget::note_reach(host, ids).await;
+    if ids.is_empty() && may_be_elsewhere {
+        note!("evalmesh: a member that is away may have one; run this again when it is back");
+    }
+    note_reach(host, ids).await;
     Ok(exit::OK)
 }
 
@@ -425,7 +438,7 @@ fn try_to_observe_build(
         let mut parts = None;
         if !options.no_parts {
             match node.connect().await.and_then(|it| options.host(&it, None, &data_dir)) {
-                Ok(host) => parts = options.part_cache(&host, Policy::Normal),
+                Ok(host) => parts = options.part_cache(&host, &data_dir, Policy::Normal),
                 Err(error) => tracing::debug!(%error, "the build has no parts"),
             }
         }

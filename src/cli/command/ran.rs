@@ -54,7 +54,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     // The verdict with its record, or the reasons why there is none.
     let found = runtime()?.block_on(async {
         let host = args.node.connect().await?.max_age(args.max_age.unwrap_or(DEFAULT_MAX_AGE));
-        let accept = Whose::resolve(args.accept.as_ref(), &args.node.data)?;
+        let accept = Whose::or_variable(Whose::resolve(args.accept.as_ref(), &args.node.data)?)?;
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
         warn_of_unknown_labels(&host).await;
         // `run --local` stores verdicts in a namespace (scope) that only this machine can compute.

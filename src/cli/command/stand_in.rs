@@ -4,8 +4,9 @@ use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
-use super::exec;
+use super::{Invocation, exec};
 use crate::cli::{Failure, exit};
+use crate::client::Policy;
 use crate::commands::{self, Terms};
 use crate::observe;
 
@@ -19,12 +20,27 @@ pub(in crate::cli) fn run_if_redirected() -> Option<Result<u8, Failure>> {
 }
 
 /// Like [`run`], for the command line of a nested `evalmesh run`.
-pub(super) fn run_nested(argv: &[OsString], is_fresh: bool) -> Option<Result<u8, Failure>> {
+pub(super) fn run_nested(
+    invocation: &Invocation<'_>,
+    policy: Policy,
+) -> Option<Result<u8, Failure>> {
+    let Invocation { argv, accept, options, node, .. } = invocation;
+    if options.local {
+        let _ = std::fs::File::open(commands::LOCAL_RUN_MARKER);
+    }
+    if invocation.has_own_terms() {
+        return None;
+    }
     let withheld = commands::embedded::withheld_variables(Path::new(".")).ok()?;
     let program = commands::find_program(Path::new(argv.first()?))?;
     // Or the file behind the output would become an input of the outer command.
     observe::become_stand_in();
-    let terms = Terms { is_fresh, may_read_own_output: may_read_own_output(argv) };
+    let terms = Terms {
+        is_fresh: policy == Policy::WriteOnly,
+        has_own_lookup: accept.is_some() || options.max_age.is_some(),
+        may_read_own_output: may_read_own_output(argv),
+        data_dir: node.data.data.clone(),
+    };
     run(&program, argv, &withheld, terms)
 }
 

@@ -15,7 +15,7 @@ pub(super) enum Unobserved {
     NoPart,
     #[error("it is within another run, and its resource limits are too tight for a part")]
     TightLimits,
-    #[error("it is within another run, and has --accept, --timeout, --max-age or --local")]
+    #[error("it is within another run, and has --timeout or --local")]
     OwnTerms,
     #[error("`ulimit -f` leaves evalmesh no room for its own files")]
     FileSizeLimit,

@@ -47,7 +47,7 @@ pub(crate) struct FollowArgs {
 
 /// `evalmesh follow`. Returns the exit status of the program.
 pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
-    let whose = Whose::resolve(args.accept.as_ref(), &args.node.data)?;
+    let whose = Whose::or_variable(Whose::resolve(args.accept.as_ref(), &args.node.data)?)?;
     let (answer, took) = runtime()?.block_on(async {
         let node = args.node.open(&BTreeSet::new()).await?;
         let session = random_name()?;

@@ -359,7 +359,7 @@ fn apply_args(
     options.timeout = args.timeout.or(options.timeout);
     options.files = args.files_made;
     options.must_record = args.must_record;
-    options.accept = Whose::resolve(args.accept.as_ref(), &args.node.data)?;
+    options.accept = Whose::or_variable(Whose::resolve(args.accept.as_ref(), &args.node.data)?)?;
     (options.cpu, options.memory, options.output) = (cpu, memory, output);
     Ok(request.answer_from(match (args.fresh, args.cached_only) {
         (true, _) => AnswerFrom::ComputedOnly,

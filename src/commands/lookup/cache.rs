@@ -8,6 +8,7 @@
 
 mod before;
 mod conflicts;
+mod forget;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::path::PathBuf;
@@ -35,6 +36,7 @@ use crate::memo::lists::Lists;
 use crate::memo::refuted::{Refuted, Start, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
+use crate::node::control::calls;
 use crate::record::{Evaluated, Record, Root, RootKind, Trace};
 use crate::reply::{Reply, Status};
 
@@ -319,6 +321,7 @@ impl<'a> Cache<'a> {
         if self.question.is_compiler() {
             return Ok(list);
         }
+        self.withdraw_replaced(entry.id).await?;
         let mut verdict = entry::encode(&Verdict::new(self.question, &reply, entry.id, doubt));
         // A record has a label only if the node had it when the run began.
         verdict.facts.duration = took;
@@ -342,6 +345,15 @@ impl<'a> Cache<'a> {
         Ok(list)
     }
 
+    /// After `--fresh`, keeps the earlier answers from returning when this node's membership ends.
+    /// `--verify` only confirms them.
+    async fn withdraw_replaced(&self, id: ContentId) -> Result<(), EvalError> {
+        if self.is_verifying && !self.question.compares_files {
+            self.host.call_if_known(calls::withdraw_expired(id)).await?;
+        }
+        Ok(())
+    }
+
     /// Fetches the record of the newest answer, if that is on another node.
     pub(crate) async fn fetch_newest(&self) -> Result<Option<Record>, EvalError> {
         let Some(entry) = self.newest().await? else { return Ok(None) };
@@ -355,41 +367,6 @@ impl<'a> Cache<'a> {
         let newest = self.host.entry(NEWEST_KIND, self.key(Scope::Shared))?.get().await?;
         let newest = newest.as_ref().and_then(entry::decode::<(Digest, u64)>);
         newest.map(|(key, _)| self.host.entry(ANSWER_KIND, key)).transpose()
-    }
-
-    /// Retracts the answers and verdicts of these states, with whatever variables they were
-    /// recorded last. Returns the ids of the answers.
-    pub(crate) async fn retract(
-        &self,
-        states: impl Iterator<Item = State>,
-    ) -> Result<Vec<ContentId>, EvalError> {
-        let mut retracted = Vec::new();
-        for state in states {
-            let entry = self.entry(ANSWER_KIND, state)?;
-            retracted.extend(entry.retract().await?.then_some(entry.id));
-            let [exact, _] = self.verdicts(state)?;
-            // The last run may have had another kind of terminal, and so another entry.
-            if let Some(verdict) = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>) {
-                let output = crate::node::Forget::Answer(verdict.output);
-                retracted.extend(self.host.forget(output).await?);
-            }
-            exact.retract().await?;
-        }
-        Ok(retracted)
-    }
-
-    /// The parts of the lookup's answers, on any kind of terminal.
-    pub(crate) async fn parts(&self) -> Result<Vec<UsedPart>, EvalError> {
-        let mut parts = Vec::new();
-        for state in &self.states {
-            let answer = self.entry(ANSWER_KIND, *state)?.get().await?;
-            parts.extend(answer.iter().flat_map(Manifest::parts_of));
-            let verdict = self.verdicts(*state)?[0].get().await?;
-            parts.extend(
-                verdict.iter().filter_map(entry::decode::<Verdict>).flat_map(|it| it.parts),
-            );
-        }
-        Ok(parts)
     }
 
     /// The verdict of the last run with the same variables, and that of the last run with any.
@@ -442,6 +419,10 @@ impl<'a> Cache<'a> {
 
     /// A reply with the trace by which its record is explained, and retracted for one of its files.
     fn traced(&self, reply: Reply, inputs: &Inputs) -> Evaluated {
+        Evaluated { reply, trace: Some(self.trace(inputs)), upstream: Vec::new() }
+    }
+
+    fn trace(&self, inputs: &Inputs) -> Trace {
         let mut roots = vec![self.title()];
         // If not all fit, the project's own files matter most.
         let inside = inputs.iter().filter(|(input, _)| !input.is_outside());
@@ -451,17 +432,18 @@ impl<'a> Cache<'a> {
             let root = input.to_root(*fingerprint);
             let Some(rest) = bytes_left.checked_sub(root.name.len() + ROOT_OVERHEAD_BYTES) else {
                 // A root for the whole workspace stands for the omitted ones.
+                let all: Vec<_> = inputs.iter().map(|(input, it)| input.to_root(*it)).collect();
                 roots.push(Root {
                     kind: RootKind::Tree,
                     name: String::new(),
-                    fingerprint: Digest::of(b""),
+                    fingerprint: Root::digest_of_inputs(&all),
                 });
                 break;
             };
             bytes_left = rest;
             roots.push(root);
         }
-        Evaluated { reply, trace: Some(Trace { roots }), upstream: Vec::new() }
+        Trace { roots }
     }
 
     /// The root by which all records of this command are found. It names only the program, because

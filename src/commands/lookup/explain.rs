@@ -125,7 +125,10 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
         for (entry, is_exact) in cache.verdicts(state)?.into_iter().zip([true, false]) {
             let reply = entry.get_fresh().await?;
             let Some(verdict) = reply.as_ref().and_then(decode::<Verdict>) else { continue };
-            if host.why_missing(verdict.output).await? == Some(NotHeld::Retracted)
+            // A peer may have the answer that has replaced the retracted one.
+            let is_retracted = host.why_missing(verdict.output).await? == Some(NotHeld::Retracted)
+                && host.fetch_record(verdict.output).await?.is_none();
+            if is_retracted
                 || !cache.holds(verdict.status == 0, &verdict.start, &verdict.parts).await?
             {
                 continue;

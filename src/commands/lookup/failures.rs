@@ -164,7 +164,7 @@ impl<'a> Comparison<'a> {
         let Some(newest) = newest.filter(|_| part.has_passed) else { return Ok(false) };
         // The workspace may lack what the command had built for the part, or have another version.
         let read = match (part.answer, part.list) {
-            (Some(id), _) => self.fetch(id, Box::pin(recorded_inputs(host, id))).await?,
+            (Some((id, _)), _) => self.fetch(id, Box::pin(recorded_inputs(host, id))).await?,
             (None, Some(list)) => self.fetch_list(host, list, true).await?,
             (None, None) => None,
         };

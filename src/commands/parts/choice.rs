@@ -1,6 +1,7 @@
 //! Decides which programs of a command are parts, and notes why the others run plainly.
 
 use std::os::fd::RawFd;
+use std::path::Path;
 
 use super::message::Begin;
 use super::{Known, Parts};
@@ -72,6 +73,20 @@ impl<'a> Parts<'a, '_> {
         let own: Vec<_> = own.filter(|profile| profile.identifies(&program)).collect();
         let rule = Profiles::part_rule(&own, &[], &program, args);
         rule.filter(|rule| rule.never.is_none()).cloned().unwrap_or_default()
+    }
+
+    /// The setting by which a nested run may believe other nodes than the outer command does.
+    pub(super) fn own_trust(&self, begin: &Begin) -> Option<&'static str> {
+        const ACCEPT: &str = "EVALMESH_ACCEPT";
+        let accept = begin.env.iter().find(|(name, value)| name == ACCEPT && !value.is_empty());
+        if accept.is_some_and(|(_, value)| Some(value) != self.question.variable(ACCEPT)) {
+            return Some(ACCEPT);
+        }
+        let named = begin.terms.data_dir.as_deref()?;
+        let is_inherited = self.question.variable("EVALMESH_DATA").is_some_and(|it| it == named);
+        let real = |dir: &Path| dir.canonicalize().ok();
+        let is_same = real(&begin.cwd.join(named)) == real(&self.store.cache.data_dir);
+        (!is_inherited && !is_same).then_some("another data directory")
     }
 
     /// Notes why the stand-in of a process does not come.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::message::Message;
 use super::{Known, Parts};
+use crate::commands::LOCAL_RUN_MARKER;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Watcher;
 use crate::observe::{Access, Change, Channel, EventSink, NoStandIn, Process, Untracked};
@@ -49,6 +50,11 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn on_access(&mut self, path: &Path, how: Access) {
+        if path.as_os_str() == LOCAL_RUN_MARKER
+            && let Some(known) = self.processes.get_mut(self.current)
+        {
+            known.bar_parts();
+        }
         self.check_look(path);
         self.each_watcher(|watcher| watcher.on_access(path, how));
     }

@@ -36,12 +36,16 @@ pub(super) struct Begin {
 }
 
 /// What a nested `evalmesh run` adds to its command.
-#[derive(Default, Clone, Copy, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Terms {
     /// Whether a cached answer must not be used.
     pub(crate) is_fresh: bool,
+    /// Whether it has `--accept` or `--max-age`, so that all within it must run too.
+    pub(crate) has_own_lookup: bool,
     /// Whether its output goes to a file that it may read.
     pub(crate) may_read_own_output: bool,
+    /// The data directory that its option or variable names.
+    pub(crate) data_dir: Option<PathBuf>,
 }
 
 /// How it has ended.

@@ -118,8 +118,18 @@ struct Known<'a> {
     is_stand_in: bool,
     /// Whether it is a compiler or test, or runs under one.
     is_in_leaf: bool,
+    /// Whether it runs under a nested run with a scope or a lookup of its own.
+    has_other_terms: bool,
     /// How many forks lie between it and the command of the innermost run, if that is known.
     forks: Option<i32>,
+}
+
+impl Known<'_> {
+    /// Keeps the programs that it starts from being parts, nested runs included.
+    fn bar_parts(&mut self) {
+        self.is_in_leaf = true;
+        self.has_other_terms = true;
+    }
 }
 
 impl<'a, 'w> Parts<'a, 'w> {
@@ -165,8 +175,22 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.expected.remove(&self.current);
         let known = self.processes.get_mut(self.current)?;
         known.is_stand_in = true;
+        if known.has_other_terms {
+            self.store.decline(begin.argv.join(" "), Unrecordable::NoPart(NoPart::OtherTerms));
+            return None;
+        }
+        if begin.terms.has_own_lookup {
+            known.bar_parts();
+        }
         let rule = known.rule.map(|(rule, _)| rule.clone());
         let rule = rule.unwrap_or_else(|| self.rule_of_nested(&begin));
+        if let Some(setting) = self.own_trust(&begin) {
+            let reason = Unrecordable::AlwaysRuns(setting.to_owned());
+            self.processes[self.current].bar_parts();
+            self.each_watcher(|watcher| watcher.mark_unrecordable(reason.clone()));
+            self.store.decline(begin.argv.join(" "), reason);
+            return None;
+        }
         if self.store.lost.is_some() {
             return None;
         }
@@ -184,6 +208,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         let is_repeated =
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));
         let must_run = terms.is_fresh
+            || terms.has_own_lookup
             || is_repeated
             || self.is_within_refuted()
             || self.store.cache.is_fresh

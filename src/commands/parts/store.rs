@@ -32,6 +32,7 @@ const MAX_PENDING: usize = 8;
 #[derive(Clone)]
 pub(crate) struct PartCache {
     pub(crate) host: Host,
+    pub(crate) data_dir: PathBuf,
     /// Whether all parts run.
     pub(crate) is_fresh: bool,
     /// The share of them that run although they are cached.
@@ -172,6 +173,10 @@ impl Store {
             cache.note_unrecorded(status, reason, inputs.as_ref()).await
         }));
         self.flaky += usize::from(is_flaky == Some(true));
+        if !question.is_compiler() && self.lost.is_none() {
+            let part = self.call(cache.as_failed_part());
+            self.used.extend(part);
+        }
     }
 
     /// Waits until no more than `count` answers are still being recorded.

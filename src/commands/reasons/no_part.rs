@@ -10,6 +10,8 @@ pub(crate) enum NoPart {
     Never(String),
     #[error("another program runs its runner, and may set time limits or retry")]
     ForeignRunner,
+    #[error("it is within a nested run that has terms of its own")]
+    OtherTerms,
     #[error("its standard input is a pipe or a file")]
     Stdin,
     #[error("it inherits open files beside the standard streams")]

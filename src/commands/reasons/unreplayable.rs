@@ -13,6 +13,8 @@ pub(crate) enum Unreplayable {
     RefutedPart,
     #[error("it was made with a part from a node that is not accepted")]
     ForeignPart,
+    #[error("it was made with a part that has been retracted")]
+    RetractedPart,
     #[error("it was made with a part that is too old for --max-age")]
     OldPart,
     #[error("it has passed with the same files, but has failed since")]

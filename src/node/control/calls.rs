@@ -238,6 +238,10 @@ pub(crate) fn accepts(producers: BTreeSet<Producer>, accept: Option<Accept>) -> 
     trust!(TrustCall::Accepts(producers, accept), TrustResponse::Accepts(accepts) => accepts)
 }
 
+pub(crate) fn any_retracted(answers: Vec<(ContentId, Digest)>) -> Typed<bool> {
+    trust!(TrustCall::AnyRetracted(answers), TrustResponse::AnyRetracted(any) => any)
+}
+
 pub(crate) fn usable_labels() -> Typed<Vec<Option<Label>>> {
     trust!(TrustCall::UsableLabels, TrustResponse::UsableLabels(labels) => labels)
 }

@@ -31,6 +31,27 @@ impl Members {
         grants
     }
 
+    /// Names the members that go with the expelled `node`. Their grants are neither saved nor
+    /// passed on any more, so they would look like members whose time is up.
+    pub(crate) fn note_dropped(
+        &self,
+        signer: &dyn Signer,
+        node: NodeId,
+        remaining: &Self,
+    ) -> Vec<Grant> {
+        let all = self.admissions.keys().copied();
+        let gone = all.filter(|it| self.is_member(*it) && !remaining.is_member(*it));
+        let new = gone.clone().filter(|it| *it != node).map(|it| Note::new(Kind::Dropped, 0, it));
+        // What they have said of their own expulsions goes with them too.
+        let earlier =
+            gone.flat_map(|by| self.signed_by(by)).filter_map(|grant| match Note::of(grant) {
+                Some(note) => (note.kind == Kind::Dropped).then_some(note),
+                None => grant.role.is_none().then(|| Note::new(Kind::Dropped, 0, grant.node)),
+            });
+        let notes = new.chain(earlier).take(MAX_ADOPTED);
+        notes.map(|note| self.sign_note(signer, note, FINAL)).collect()
+    }
+
     /// Makes a member an administrator. The founder vouches for it from now on.
     pub(crate) fn promote(&self, founder: &dyn Signer, node: NodeId) -> Vec<Grant> {
         let grant = self.sign(founder, node, Some(Role::Member));

@@ -26,7 +26,7 @@ pub(super) const SHORT_LIVED: Range<u32> = 1 << 20..LATE;
 const TIME_ZERO: u64 = 1_767_225_600;
 
 /// The start of a node's id, or of the hash of an invitation's token.
-pub(super) type Prefix = [u8; 20];
+pub(crate) type Prefix = [u8; 20];
 
 /// What a note says. The numbers are part of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +44,8 @@ pub(super) enum Kind {
     Used = 5,
     /// The signer's short-lived grants and notes of use that end by `Grant::version` are void.
     Horizon = 6,
+    /// The node has gone with a member that the signer expelled. Any member may invite it again.
+    Dropped = 7,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +67,7 @@ impl Note {
         use Kind::*;
         let rest = grant.node.as_bytes().strip_prefix(&MAGIC).filter(|_| grant.role.is_none())?;
         let (&[kind, a, b, c, d], about) = rest.split_first_chunk::<5>()?;
-        let kinds = [Appointed, Banned, Left, Readmitted, Used, Horizon];
+        let kinds = [Appointed, Banned, Left, Readmitted, Used, Horizon, Dropped];
         let kind = kinds.into_iter().find(|known| *known as u8 == kind)?;
         let note = Self { kind, number: u32::from_be_bytes([a, b, c, d]), about: prefix(about) };
         // An older node can be told to expel any id, but not with this version.

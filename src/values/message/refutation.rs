@@ -68,6 +68,11 @@ impl Subject {
         Self { topic: Topic::of(id), state: [0; 16] }
     }
 
+    /// That of [`Finding::Labelled`].
+    pub(crate) fn of_signer(node: NodeId) -> Self {
+        Self::of_answer(ContentId::from_bytes(*node.as_bytes()))
+    }
+
     pub(crate) fn id(self) -> ContentId {
         ContentId::from_bytes(padded([self.topic.0, self.state].as_flattened()))
     }
@@ -103,6 +108,8 @@ pub(crate) enum Finding {
     OutdatedAlone = 5,
     /// A run has failed, whether it knew of a pass or not; see `commands/lookup/failures`.
     Failed = 6,
+    /// The signer has made its ordinary retractions up to this time under this label.
+    Labelled = 7,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,7 +169,7 @@ impl Refutation {
         let (label, rest) = rest.split_first_chunk()?;
         let (other, program) = rest.split_first_chunk()?;
         let (topic, state) = retraction.id.as_bytes().split_first_chunk()?;
-        let findings = [Outdated, Flaky, Reported, Cleared, OutdatedAlone, Failed];
+        let findings = [Outdated, Flaky, Reported, Cleared, OutdatedAlone, Failed, Labelled];
         Some(Self {
             by: retraction.by,
             subject: Subject { topic: Topic(*topic), state: padded(state) },
@@ -191,7 +198,12 @@ impl Refutation {
 
     /// Whether the command ended in the other way on this node.
     pub(crate) fn is_against(&self, node: NodeId) -> bool {
-        node.as_bytes().starts_with(&self.other)
+        self.is_against_prefix(node.as_bytes())
+    }
+
+    /// The same for the start of a node's id.
+    pub(crate) fn is_against_prefix(&self, prefix: &[u8]) -> bool {
+        prefix.starts_with(&self.other)
     }
 
     /// That node. Of a former member's id, only the start is known.

@@ -2,11 +2,15 @@
 //! memory or a poisoned toolchain would be none.
 
 mod failures;
+mod forgetting;
+mod nested;
 
 use super::*;
 use crate::cache::Cache;
 
 const TEST: [&str; 2] = ["sh", "test.sh"];
+const SUITE: [&str; 2] = ["sh", "suite.sh"];
+const OTHER_SUITE: [&str; 3] = ["sh", "suite.sh", "other"];
 const CI: [&str; 4] = ["--label", "ci", "--member-for", "1d"];
 
 /// How a subcommand ended.

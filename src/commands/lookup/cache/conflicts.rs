@@ -100,18 +100,28 @@ impl Cache<'_> {
         replayed: Option<&Record>,
     ) -> Result<UsedPart, EvalError> {
         let subject = Subject::in_state(self.topic()?, state.digest);
-        let answer = reply.status.is_ok().then_some(self.entry(ANSWER_KIND, state)?.id);
+        let digest = replayed.map_or_else(|| reply.answer(), Record::answer);
+        let answer = reply.status.is_ok().then_some((self.entry(ANSWER_KIND, state)?.id, digest));
         Ok(UsedPart {
             has_passed: reply.status.is_ok(),
             answer,
             list: None,
             is_compiler: self.question.is_compiler(),
             subject: Some(subject),
+            failed_topic: None,
             start: self.start.clone(),
             earlier: self.refuted.times_of(subject).collect(),
             replayed_from: replayed.map(|it| Producer { node: it.producer, label: it.label() }),
             made_at: replayed.map(Record::made_at),
         })
+    }
+
+    /// The same for a part that has failed, and has no record.
+    pub(crate) async fn as_failed_part(&self) -> Result<UsedPart, EvalError> {
+        let topic = self.topic()?;
+        let earlier = self.host.refuted(vec![topic]).await?.flaky_times(topic).collect();
+        let start = self.start.clone();
+        Ok(UsedPart { failed_topic: Some(topic), start, earlier, ..UsedPart::default() })
     }
 
     /// Whether an answer or verdict of the latest state holds. The arguments are of its run.
@@ -147,6 +157,7 @@ impl Cache<'_> {
             let mut topics: Vec<_> = starts().flat_map(|it| it.topics(self.host)).collect();
             topics.dedup();
             topics.extend(parts.iter().filter_map(|part| part.subject).map(Subject::topic));
+            topics.extend(parts.iter().filter_map(|part| part.failed_topic));
             &self.host.refuted(topics).await?
         };
         let mut comparison = Comparison::new(self.host, &self.question.dirs, refuted);
@@ -167,6 +178,9 @@ impl Cache<'_> {
         }
         if !self.host.accepts_all(parts).await? {
             return Ok(Some(Unreplayable::ForeignPart));
+        }
+        if self.host.has_retracted(parts).await? {
+            return Ok(Some(Unreplayable::RetractedPart));
         }
         let earliest = Terms::earliest(self.host.now(), self.host.age_limit());
         for part in parts.iter().filter(|it| !it.is_compiler) {
@@ -335,8 +349,8 @@ impl Cache<'_> {
                 }
             },
         };
-        // With a foreign part it is out of use, and its producer is not to blame.
-        if !self.host.accepts_all(&parts).await? {
+        // With such a part it is out of use, and its producer is not to blame.
+        if !self.host.accepts_all(&parts).await? || self.host.has_retracted(&parts).await? {
             return Ok(None);
         }
         Ok(Some(Contradicted { state, id, producer: self.host.producer_of(witness).await? }))

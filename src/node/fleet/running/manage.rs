@@ -74,7 +74,7 @@ impl Node {
         machines.retain(|machine| machine.node != me);
         let node = machines::resolve(name, &machines)?;
         self.check_right_to_expel(node, &members)?;
-        let grants = members.expel(&identity, node, unix_micros());
+        let mut grants = members.expel(&identity, node, unix_micros());
         let after = |grants: &[_]| {
             let mut remaining = Members::clone(&members);
             remaining.merge(me, grants.iter().copied());
@@ -99,6 +99,7 @@ impl Node {
             rests_on_ban && stays && (machine.is_old || machine.last_seen.is_none())
         });
         if !is_dry_run {
+            grants.extend(members.note_dropped(&identity, node, &remaining));
             self.publish(grants).await?;
             // This ends the invitation that the node used.
             self.publish_due_notes().await?;

@@ -2,22 +2,20 @@
 
 use super::*;
 
-const SUITE: [&str; 2] = ["sh", "suite.sh"];
-const OTHER_SUITE: [&str; 3] = ["sh", "suite.sh", "other"];
 /// A failure that cannot be cached.
 const UNTRACKED: &str = "cat source; echo > .git/changed; exit 1";
 
 impl Machine {
-    fn edit(&self, version: &str) -> &Self {
+    pub(super) fn edit(&self, version: &str) -> &Self {
         fs::write(self.path("project/source"), version).expect("written");
         self
     }
 
-    fn run(&self, line: &[&str]) -> Ended {
+    pub(super) fn run(&self, line: &[&str]) -> Ended {
         self.attempt(&["run", "-v"], line)
     }
 
-    fn test_with(&self, variable: &str, value: &str) -> Ended {
+    pub(super) fn test_with(&self, variable: &str, value: &str) -> Ended {
         let mut command = self.home.command(&["run", "-v", "sh", "test.sh"]);
         let output = command.env(variable, value).current_dir(self.path("project")).output();
         let (out, told, code) = crate::everyday::ended(&output.expect("it runs"));
@@ -29,7 +27,7 @@ impl Machine {
         self.records().into_iter().filter(|record| record["kind"] == "command-inputs").collect()
     }
 
-    fn has_passed(&self, line: &[&str]) -> bool {
+    pub(super) fn has_passed(&self, line: &[&str]) -> bool {
         self.attempt(&["ran"], line).code == 0
     }
 }

@@ -1,0 +1,118 @@
+//! Retracts the answers of a command for its present inputs.
+//!
+//! They stand under many keys, which differ in streams, variables and refutations, and their holder
+//! may be away. So a cutoff names the command and its inputs; see `cassette::cutoffs`. The answers
+//! that can be found are also retracted by name, for older nodes and for the commands around them.
+
+use std::collections::BTreeSet;
+
+use super::{ANSWER_KIND, Cache, Scope, State};
+use crate::commands::Forgotten;
+use crate::commands::lookup::verdict::Verdict;
+use crate::commands::record::answer::Manifest;
+use crate::error::EvalError;
+use crate::id::{ContentId, Digest};
+use crate::memo::entry;
+use crate::memo::refuted::UsedPart;
+use crate::node::control::calls;
+use crate::node::forget::CallResults;
+use crate::node::{Forget, Selection};
+use crate::record::Trace;
+
+impl Cache<'_> {
+    /// See [`crate::commands::forget`].
+    pub(crate) async fn forget(&mut self) -> Result<Forgotten, EvalError> {
+        self.begin(None).await?;
+        let mut digests = BTreeSet::new();
+        while self.next_state().await?.is_some() {
+            let list = self.latest.iter().flat_map(|(_, list)| list);
+            let inputs = list.map(|input| (input.clone(), self.fingerprints[input])).collect();
+            digests.extend(self.trace(&inputs).inputs_digest());
+        }
+        if self.states.is_empty() {
+            return Ok(Forgotten::UnknownInputs);
+        }
+
+        let parts = self.parts().await?;
+        let answers: BTreeSet<_> = parts.iter().filter_map(|part| part.answer).collect();
+        for (id, _) in answers {
+            self.forget_part(id).await?;
+        }
+        let mut answers = self.retract(self.states.iter().copied()).await?;
+        let call = ContentId::from_bytes(*self.key(Scope::Shared).as_bytes());
+        answers.extend(self.cut_off(call, digests).await?);
+
+        let was_flaky = self.is_flaky();
+        self.clear(&parts).await?;
+        if was_flaky {
+            return Ok(Forgotten::Refutation { is_cleared: !self.is_flaky() });
+        }
+        Ok(Forgotten::Answers(answers))
+    }
+
+    async fn forget_part(&self, id: ContentId) -> Result<(), EvalError> {
+        // A hit of the whole has not fetched it.
+        let trace = self.host.fetch_record(id).await?.and_then(|record| record.trace);
+        self.host.forget(Forget::Answer(id)).await?;
+        if let Some((call, inputs)) = trace.and_then(|it| it.call().zip(it.inputs_digest())) {
+            self.cut_off(call, [inputs].into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Retracts the records of a key that have one of these [`Trace::inputs_digest`]s. Returns the
+    /// ids of those that this node holds.
+    async fn cut_off(
+        &self,
+        call: ContentId,
+        inputs: BTreeSet<Digest>,
+    ) -> Result<Vec<ContentId>, EvalError> {
+        if self.host.scope_of_questions().is_none() {
+            let forget = calls::forget_results(CallResults { call, inputs, are_replaced: false });
+            return Ok(self.host.call_if_known(forget).await?.unwrap_or_default());
+        }
+        // A cutoff knows no scope, and all answers of `--local` are here.
+        let mut retracted = Vec::new();
+        for record in self.host.select(Selection::Of(call)).await? {
+            let digest = record.trace.as_ref().and_then(Trace::inputs_digest);
+            if record.stays_local() && digest.is_some_and(|it| inputs.contains(&it)) {
+                retracted.extend(self.host.forget(Forget::Answer(record.request)).await?);
+            }
+        }
+        Ok(retracted)
+    }
+
+    /// Retracts the answers and verdicts of these states. Returns the ids of the answers.
+    pub(super) async fn retract(
+        &self,
+        states: impl Iterator<Item = State>,
+    ) -> Result<Vec<ContentId>, EvalError> {
+        let mut retracted = Vec::new();
+        for state in states {
+            let entry = self.entry(ANSWER_KIND, state)?;
+            retracted.extend(entry.retract().await?.then_some(entry.id));
+            let [exact, _] = self.verdicts(state)?;
+            // The last run may have had another kind of terminal, and so another entry.
+            if let Some(verdict) = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>) {
+                let output = Forget::Answer(verdict.output);
+                retracted.extend(self.host.forget(output).await?);
+            }
+            exact.retract().await?;
+        }
+        Ok(retracted)
+    }
+
+    /// The parts of the lookup's answers, on any kind of terminal.
+    async fn parts(&self) -> Result<Vec<UsedPart>, EvalError> {
+        let mut parts = Vec::new();
+        for state in &self.states {
+            let answer = self.entry(ANSWER_KIND, *state)?.get().await?;
+            parts.extend(answer.iter().flat_map(Manifest::parts_of));
+            let verdict = self.verdicts(*state)?[0].get().await?;
+            parts.extend(
+                verdict.iter().filter_map(entry::decode::<Verdict>).flat_map(|it| it.parts),
+            );
+        }
+        Ok(parts)
+    }
+}

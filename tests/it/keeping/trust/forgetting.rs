@@ -1,0 +1,106 @@
+//! Answers that were forgotten, replaced or expelled, and must not return.
+
+use super::*;
+
+impl Machine {
+    /// Runs a command with another kind of standard input than usual.
+    fn run_on_other_streams(&self, options: &[&str], line: &[&str]) -> String {
+        let input = fs::File::create(self.path("empty")).expect("made");
+        let mut command = self.home.command(&[&["run"], options, line].concat());
+        let output = command.stdin(input).current_dir(self.path("project")).output();
+        crate::everyday::ended(&output.expect("it runs")).0
+    }
+}
+
+#[test]
+fn forget_reaches_a_command_and_its_parts_on_all_streams_but_no_other_version() {
+    let machine = Machine::new("");
+    for scope in [&[][..], &["--local"]] {
+        let run = |options: &[&str]| machine.attempt(&[&["run"], scope, options].concat(), &SUITE);
+        machine.behaves("cat source; echo old");
+        for version in ["1", "2"] {
+            machine.edit(version).run_on_other_streams(scope, &SUITE);
+        }
+        machine.behaves("cat source; echo new");
+        assert_eq!(run(&[]).out, "2new\n");
+        assert_eq!(run(&["--forget"]).out, "retracted\n");
+        assert_eq!(machine.run_on_other_streams(scope, &SUITE), "2new\n");
+        assert_eq!(machine.edit("1").run_on_other_streams(scope, &SUITE), "1old\n");
+    }
+}
+
+#[test]
+fn an_administrator_forgets_the_pass_of_main_that_it_has_refuted() {
+    let (founder, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&founder, &CI);
+    assert!(runner.behaves("echo ok").test(&[]).is_cached());
+    founder.behaves("exit 1").wait_for_hit(&TEST, "ok\n");
+    assert_eq!(founder.test(&["--fresh"]).code, 1);
+    assert_eq!(founder.test(&["--forget"]).code, 0);
+    wait_for("the retraction", || !runner.is_green(&[]));
+}
+
+#[test]
+fn forget_reaches_a_holder_that_is_away_or_fails_if_the_inputs_are_unknown() {
+    let (founder, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&founder, &["--label", "ci"]);
+    assert!(runner.behaves("cat source").edit("1").test(&[]).is_cached());
+    runner.stop();
+    founder.behaves("cat source");
+    wait_for("the absence", || founder.attempt(&["run", "--forget"], &SUITE).code == 125);
+    assert!(founder.edit("2").test(&[]).is_cached());
+    assert_eq!(founder.edit("1").test(&["--forget"]).code, 0);
+    runner.start(&[&founder]);
+    wait_for("the retraction", || !runner.is_green(&[]));
+}
+
+#[test]
+fn what_a_runner_has_replaced_does_not_return_when_it_is_no_member_any_more() {
+    let (founder, first) = (Machine::new(""), Machine::new(""));
+    let second = Machine::new("name = 'second'");
+    first.join(&founder, &CI);
+    second.join(&founder, &CI);
+    assert!(first.behaves("echo old").test(&[]).is_cached());
+    founder.behaves("echo own").wait_for_hit(&TEST, "old\n");
+    assert!(second.behaves("echo new").test(&["--fresh"]).is_cached());
+    // Statements arrive in order, and this one shows.
+    let line = ["sh", "test.sh", "flaky"];
+    second.behaves("exit 1").run(&line);
+    second.behaves("true").run(&line);
+    founder.wait_for_flaky(1);
+    founder.ok(&["peers", "expel", "second"]);
+    assert_eq!(founder.test(&[]).out, "own\n");
+}
+
+#[test]
+fn a_retracted_part_takes_the_commands_around_it_along_for_good() {
+    let [founder, desk] = office(["", ""]);
+    assert!(founder.behaves("echo old").run(&SUITE).is_cached());
+    assert!(founder.run(&OTHER_SUITE).is_cached());
+    desk.behaves("echo new").wait_for_hit(&OTHER_SUITE, "old\n");
+    founder.attempt(&["run", "--forget"], &SUITE);
+    assert_eq!(founder.behaves("echo new").run(&SUITE).out, "new\n");
+    assert!(!founder.has_passed(&OTHER_SUITE));
+    wait_for("the retraction", || !desk.has_passed(&OTHER_SUITE));
+}
+
+#[test]
+fn a_node_that_was_expelled_with_its_inviter_stays_so_after_a_restart() {
+    let [founder, inviter] = office(["", "name = 'inviter'"]);
+    let guest = Machine::new("");
+    guest.join(&inviter, &[]);
+    guest.behaves("echo wrong").run(&SUITE);
+    founder.behaves("echo right").wait_for_hit(&SUITE, "wrong\n");
+    assert_eq!(founder.run(&OTHER_SUITE).out, "wrong\n");
+    founder.ok(&["peers", "expel", "inviter"]);
+    founder.stop();
+    assert_eq!(founder.run(&OTHER_SUITE).out, "right\n");
+}
+
+#[test]
+fn the_variable_for_accept_holds_although_the_node_runs_already() {
+    let [founder, rogue] = office(["", ""]);
+    rogue.behaves("echo wrong").test(&[]);
+    founder.behaves("echo right").wait_for_hit(&TEST, "wrong\n");
+    assert_eq!(founder.test_with("EVALMESH_ACCEPT", "own").out, "right\n");
+}
