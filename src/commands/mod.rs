@@ -48,8 +48,8 @@ pub(crate) use self::key::question::{NESTED_RUN_VAR, Question, TurnOptions};
 pub(crate) use self::key::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
 use self::lookup::cache::{Cache, ListId};
 use self::lookup::download::Downloads;
-pub(crate) use self::lookup::explain;
 use self::lookup::turn::{self, Asked, Turn};
+pub(crate) use self::lookup::{explain, nested};
 pub(crate) use self::parts::{PartCache, Tally, Terms, stand_in};
 use self::progress::Progress;
 pub(crate) use self::reasons::doubt::Doubt;
@@ -65,9 +65,6 @@ use crate::node::ArgumentCopies;
 use crate::node::activity::{self, Reason};
 use crate::reply::Status;
 
-/// A nested `evalmesh run --local` looks for this file. That makes it an input of all commands
-/// around it, whether they have parts or not.
-pub(crate) const LOCAL_RUN_MARKER: &str = "/.evalmesh-local-run";
 /// File times come from a coarse clock, which lags the system clock by up to one kernel tick.
 const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
 /// How long a node may take to record an answer after its command has ended.
@@ -142,8 +139,6 @@ pub(crate) enum Provenance {
 pub(crate) enum Forgotten {
     /// The ids of the answers that it has retracted.
     Answers(Vec<ContentId>),
-    /// No list of the command's inputs was found, so nothing could be retracted.
-    UnknownInputs,
     /// The command was flaky. Only an administrator can clear the refutations of others.
     Refutation { is_cleared: bool },
 }
@@ -308,7 +303,7 @@ async fn commit(
 fn check_scope(cache: &Cache<'_>, answer: Answer) -> Result<Answer, Unrecordable> {
     // The scope of an embedded command is a tool's namespace, which other machines can have too.
     let is_local = cache.host.scope_of_questions().is_some() && cache.question.embedding.is_none();
-    if !is_local && answer.inputs.keys().any(|input| input.name == LOCAL_RUN_MARKER) {
+    if !is_local && answer.inputs.keys().any(|input| input.name == nested::LOCAL_MARKER) {
         return Err(Unrecordable::AlwaysRuns("--local".to_owned()));
     }
     Ok(answer)

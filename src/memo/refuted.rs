@@ -61,6 +61,13 @@ impl Start {
         self.note(&refuted.0.failures, u64::MAX);
     }
 
+    /// Notes failures that are found only after the run, as far as they came before it.
+    pub(crate) fn learn_earlier(&mut self, refuted: &Refuted) {
+        let mut earlier = refuted.0.failures.clone();
+        earlier.retain(|it| it.at < self.at);
+        self.note(&earlier, self.at.saturating_sub(CLOCK_MARGIN_MICROS));
+    }
+
     /// Notes the others, for the callers who accept both them and this run.
     pub(crate) fn learn_unaccepted(&mut self, refuted: &Refuted) {
         // Their dates must not hide the later failures of accepted signers.
@@ -181,6 +188,11 @@ impl Refuted {
         let topics = run.topics(host);
         let failures = self.0.failures.iter();
         failures.filter(move |it| topics.contains(&it.subject.topic()) && !run.knew(it))
+    }
+
+    /// Whether it has a failure of any command that a run did not know of.
+    pub(crate) fn has_news_for(&self, run: &Start) -> bool {
+        self.0.failures.iter().any(|it| !run.knew(it))
     }
 
     /// Whether the node may have dropped what has refuted this run.

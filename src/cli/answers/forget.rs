@@ -18,7 +18,6 @@ use crate::tools::Forget;
 
 /// How many different answers to one question are fetched in order to retract them.
 const MAX_ROUNDS: usize = 32;
-pub(crate) const MEMBER_IS_AWAY: &str = "a member that is away may have it";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -111,24 +110,20 @@ async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
         if !is_member_away(node).await {
             return Ok(());
         }
-        MEMBER_IS_AWAY.to_owned()
+        "a member that is away may have it".to_owned()
     } else {
         let ids: Vec<_> = holders.iter().map(|holder| holder.node.short()).collect();
         format!("it is on {}", ids.join(", "))
     };
-    Err(unreachable_holder(&who))
+    let message = format!("the answer is not retracted, because no holder can be reached: {who}");
+    let hint = "run this again when `evalmesh peers` shows that machine as connected";
+    Err(Failure::new(exit::NOT_HELD, message, hint))
 }
 
 pub(crate) async fn is_member_away(node: &Host) -> bool {
     // Without a fleet, the call fails.
     let absent = node.call(calls::absent()).await.unwrap_or_default();
     absent.iter().any(|it| it.role == Role::Member)
-}
-
-pub(crate) fn unreachable_holder(who: &str) -> Failure {
-    let message = format!("the answer is not retracted, because no holder can be reached: {who}");
-    let hint = "run this again when `evalmesh peers` shows that machine as connected";
-    Failure::new(exit::NOT_HELD, message, hint)
 }
 
 /// Says what becomes of the answers that only other machines hold, which are not counted.

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use self::text::{one_line, summary};
 use self::unobserved::Unobserved;
-use super::answers::forget::{MEMBER_IS_AWAY, is_member_away, note_reach, unreachable_holder};
+use super::answers::forget::{is_member_away, note_reach};
 use super::map_job::{JobArgs, Skipped};
 use super::names::{Names, Whose, warn_of_unknown_labels};
 use super::node_args::NodeArgs;
@@ -166,6 +166,9 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         return ended;
     }
     let question = parse_question(argv)?;
+    if is_nested && let Some(question) = &question {
+        let _ = fs::File::open(commands::nested::marker(question.key_of_failures()));
+    }
     let withheld = question.as_ref().map(Question::withheld_variables).unwrap_or_default();
     // Which tools it starts is not known then.
     let for_tools = question.as_ref().map(|it| it.unlisted_among(&it.all_tool_variables()));
@@ -304,10 +307,6 @@ async fn forget(host: &Host, data_dir: &Path, question: &Question) -> Result<u8,
     let may_be_elsewhere = host.scope_of_questions().is_none() && is_member_away(host).await;
     let ids = match commands::forget(host, data_dir, question).await? {
         Forgotten::Answers(ids) => ids,
-        Forgotten::UnknownInputs if may_be_elsewhere => {
-            return Err(unreachable_holder(MEMBER_IS_AWAY));
-        }
-        Forgotten::UnknownInputs => Vec::new(),
         Forgotten::Refutation { is_cleared } => return super::answers::refuted::report(is_cleared),
     };
     print_text(if ids.is_empty() { "there was no answer\n" } else { "retracted\n" })?;

@@ -93,6 +93,8 @@ pub(crate) struct Part {
     pub(crate) rule: PartRule,
     /// The folders of `search_options`, without symlinks.
     pub(crate) searched_dirs: Vec<PathBuf>,
+    /// The key of its failures outside any command, if it is a nested run in another project.
+    pub(crate) key_in_own_project: Option<crate::id::Digest>,
 }
 
 impl PartRule {
@@ -139,6 +141,6 @@ impl Part {
             |arg| rule.search_options.iter().filter_map(move |it| str::strip_prefix(arg, it));
         let dirs = argv.iter().map(String::as_str).flat_map(options);
         let searched_dirs = dirs.filter_map(|dir| cwd.join(dir).canonicalize().ok()).collect();
-        Self { rule, searched_dirs }
+        Self { rule, searched_dirs, key_in_own_project: None }
     }
 }

@@ -197,7 +197,10 @@ impl Question {
         // A build tool gives its own input to any one of its jobs.
         let without_input = Streams { stdin_type: 0, has_empty_stdin: false, ..streams };
         let streams = if rule.kind == PartKind::Compiler { without_input } else { streams };
-        let part = Some(Part::new(rule, &argv, &cwd));
+        let mut part = Part::new(rule, &argv, &cwd);
+        if part.rule.kind == PartKind::Command {
+            part.key_in_own_project = self.key_in_other_project(&argv, &env, &cwd, identity);
+        }
         let (path_misses, timeout, embedding) = (Vec::new(), None, None);
         Self {
             program,
@@ -215,8 +218,29 @@ impl Question {
             turns: TurnOptions::default(),
             compares_files: self.compares_files,
             embedding,
-            part,
+            part: Some(part),
         }
+    }
+
+    /// The [`Self::key_of_failures`] that a nested run has on its own, if `cwd` belongs to another
+    /// project than this command's.
+    fn key_in_other_project(
+        &self,
+        argv: &[String],
+        env: &[(OsString, OsString)],
+        cwd: &Path,
+        identity: Identity,
+    ) -> Option<Digest> {
+        let (workspace, project) = Project::find(cwd).ok()?;
+        if workspace == self.dirs.workspace {
+            return None;
+        }
+        let dirs = BaseDirs::new(workspace);
+        let mut variables = Variables::new(env, project.profiles(), &dirs);
+        identity.add_to(&mut variables);
+        add_escaped_paths(&mut variables, &dirs);
+        add_way(&mut variables, env, cwd, &dirs);
+        Some(with_invocation(failures_key(&variables), &project, &dirs, cwd, argv))
     }
 
     pub(crate) fn part_kind(&self) -> Option<PartKind> {
@@ -244,7 +268,7 @@ impl Question {
 
     /// Names the command with its variables, however it was started and on any streams.
     pub(crate) fn key_of_failures(&self) -> Digest {
-        let key = system_key().with("failures").and(self.variables.digest_for_any_caller());
+        let key = failures_key(&self.variables);
         with_invocation(key, &self.project, &self.dirs, &self.cwd, &self.argv)
     }
 
@@ -395,6 +419,10 @@ fn set_variable(env: &mut Vec<(OsString, OsString)>, name: &OsStr, value: &OsStr
 fn system_key() -> Key {
     let system = [std::env::consts::OS, std::env::consts::ARCH].join(" ");
     Key::new("command").with(system).and(profile::digest())
+}
+
+fn failures_key(variables: &Variables) -> Key {
+    system_key().with("failures").and(variables.digest_for_any_caller())
 }
 
 /// Completes a key with the settings, the folder and each argument.

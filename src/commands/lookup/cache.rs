@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::before::Before;
 use super::download::Downloads;
-use super::failures::Fingerprints;
+use super::failures::{self, Fingerprints};
 use super::verdict::{self, Verdict};
 use crate::client::Host;
 use crate::commands::key::input;
@@ -269,6 +269,7 @@ impl<'a> Cache<'a> {
     /// Records the answer of a run, unless `conflicts` objects.
     pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
         let Answer { mut reply, inputs, for_replay, doubt, unfit, .. } = answer;
+        self.start.learn_earlier(&failures::of_nested(self.host, inputs.keys()).await?);
         Manifest::set_start(&mut reply, self.start.clone());
         if !reply.status.is_ok() {
             self.announce_failure(inputs.clone()).await;

@@ -13,6 +13,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use self::overlap::{Overlap, PassInputs, exists};
+use super::nested;
 use crate::client::Host;
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::key::question::Question;
@@ -86,6 +87,20 @@ pub(super) async fn announce(
     start: &Start,
     inputs: &Inputs,
 ) -> Result<(), EvalError> {
+    let signed = sign(host, question, start, inputs).await;
+    // Its inputs have other names in that project.
+    if let Some(key) = question.part.as_ref().and_then(|part| part.key_in_own_project) {
+        sign(host, question, &Start::new(nested::topic(key), start.at), &Inputs::default()).await?;
+    }
+    signed
+}
+
+async fn sign(
+    host: &Host,
+    question: &Question,
+    start: &Start,
+    inputs: &Inputs,
+) -> Result<(), EvalError> {
     let (list, stored) = store_list(host, inputs).await;
     let state = Environment::of(question).state(list, inputs.keys(), &question.dirs);
     // A statement needs no space on the disk, so it is made even without its list.
@@ -93,6 +108,18 @@ pub(super) async fn announce(
         Subject::in_state(start.topic_in(host), state.unwrap_or_else(|| Digest::of(&list.0)));
     host.call_if_known(calls::fail(subject, list)).await?;
     stored
+}
+
+/// The failures of the runs that have a [`nested::marker`] among these inputs.
+pub(super) async fn of_nested<'a>(
+    host: &Host,
+    inputs: impl IntoIterator<Item = &'a Input>,
+) -> Result<Refuted, EvalError> {
+    let topics = nested::topics(inputs);
+    if topics.is_empty() {
+        return Ok(Refuted::default());
+    }
+    host.refuted(topics.into_iter().flat_map(|it| Start::new(it, 0).topics(host)).collect()).await
 }
 
 /// Records what a run has read. The hash is valid even if that fails.
@@ -147,14 +174,16 @@ impl<'a> Comparison<'a> {
         found: &Fingerprints,
         environment: Environment<'_>,
     ) -> Result<Option<Unreplayable>, EvalError> {
+        let has_nested_failure = of_nested(self.host, inputs).await?.has_news_for(pass);
+        let of_nested = has_nested_failure.then_some(Unreplayable::FailedPart);
         if self.refuted.unknown_to(pass, self.host).next().is_none() {
-            return Ok(None);
+            return Ok(of_nested);
         }
         let read: List = inputs
             .iter()
             .filter_map(|it| Some((it.clone(), found.get(it)?.fingerprint())))
             .collect();
-        self.compare(pass, &read, environment).await
+        Ok(self.compare(pass, &read, environment).await?.or(of_nested))
     }
 
     /// Whether a part that has passed within a cached command may have failed since.
@@ -226,7 +255,7 @@ impl<'a> Comparison<'a> {
                 Overlap::Unrelated => false,
                 Overlap::Exact(own) => own != found,
                 Overlap::Existence(existed) => existed != exists(found),
-                overlap @ (Overlap::Present | Overlap::Listed) => {
+                overlap @ (Overlap::Present(_) | Overlap::Listed(_)) => {
                     open.push((input, found, overlap));
                     false
                 }
@@ -236,9 +265,18 @@ impl<'a> Comparison<'a> {
             }
         }
         let dirs = self.dirs.clone();
-        let differs_here = move |(input, found, overlap): (Input, u64, Overlap)| match overlap {
-            Overlap::Listed => dirs.path(&input.name).symlink_metadata().is_ok() != exists(found),
-            _ => input.fingerprint(&dirs).fingerprint() != found,
+        let differs_here = move |(input, found, overlap): (Input, u64, Overlap)| {
+            let is_here =
+                |(input, it): &(Input, u64)| input.fingerprint(&dirs).fingerprint() == *it;
+            // The workspace speaks for a part only if it has what the command had built for that.
+            match overlap {
+                Overlap::Listed(own) => {
+                    dirs.path(&input.name).symlink_metadata().is_ok() != exists(found)
+                        && is_here(&own)
+                }
+                Overlap::Present(own) => !is_here(&(input, found)) && own.iter().all(is_here),
+                _ => false,
+            }
         };
         self.host.blocking(move || open.into_iter().any(differs_here)).await
     }

@@ -5,5 +5,6 @@ pub(super) mod download;
 pub(crate) mod explain;
 pub(super) mod failures;
 pub(super) mod flaky;
+pub(crate) mod nested;
 pub(super) mod turn;
 pub(super) mod verdict;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::message::Message;
 use super::{Known, Parts};
-use crate::commands::LOCAL_RUN_MARKER;
+use crate::commands::lookup::nested::LOCAL_MARKER;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Watcher;
 use crate::observe::{Access, Change, Channel, EventSink, NoStandIn, Process, Untracked};
@@ -50,7 +50,7 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn on_access(&mut self, path: &Path, how: Access) {
-        if path.as_os_str() == LOCAL_RUN_MARKER
+        if path.as_os_str() == LOCAL_MARKER
             && let Some(known) = self.processes.get_mut(self.current)
         {
             known.bar_parts();

@@ -37,6 +37,7 @@ use super::config::part::{PartKind, PartRule};
 use super::key::question::Question;
 use super::lookup::cache::{Before, Cache, Used};
 use super::lookup::download::Downloads;
+use super::lookup::nested;
 use super::reasons::no_part::NoPart;
 use super::reasons::unrecordable::Unrecordable;
 use super::reasons::unreplayable::Unreplayable;
@@ -49,7 +50,7 @@ use super::{now, with_probability};
 use crate::client::Policy;
 use crate::id::Digest;
 use crate::memo::refuted::UsedPart;
-use crate::observe::{EventSink, Untracked};
+use crate::observe::{Access, EventSink, Untracked};
 
 /// A test or script that ends sooner costs less than its lookup and its record.
 const MIN_DURATION: Duration = Duration::from_millis(20);
@@ -268,6 +269,9 @@ impl<'a, 'w> Parts<'a, 'w> {
         known.parts.push((self.current, 0));
         if !question.is_implicit() {
             known.forks = Some(-FORKS_OF_STAND_IN);
+        }
+        if let Some(key) = question.part.as_ref().and_then(|part| part.key_in_own_project) {
+            self.on_access(&nested::marker(key), Access::Read);
         }
         self.tally.ran += 1;
     }

@@ -110,13 +110,10 @@ impl Unrecordable {
 
     /// Whether the status of such a run is its caller's doing.
     pub(crate) fn is_due_to_caller(&self) -> bool {
-        use Untracked::{Descriptor, OutputFailed, StandardInput};
+        use Untracked::OutputFailed;
         matches!(
             self,
-            Self::Signal
-                | Self::TimedOut
-                | Self::Unwritable
-                | Self::Untracked(Descriptor | OutputFailed | StandardInput)
+            Self::Signal | Self::TimedOut | Self::Unwritable | Self::Untracked(OutputFailed)
         )
     }
 

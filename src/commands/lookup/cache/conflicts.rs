@@ -8,6 +8,7 @@ use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
 use crate::commands::lookup::flaky::is_same_failure;
+use crate::commands::lookup::nested;
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
@@ -56,7 +57,7 @@ impl Cache<'_> {
     /// whole lookup, since its signer may not have known all lists.
     pub(super) async fn load_refutations(&mut self) -> Result<(), EvalError> {
         self.declined.take_if(|reason| is_failure(reason));
-        let of_failures = Topic::of(ContentId::of(self.question.key_of_failures().as_bytes()));
+        let of_failures = nested::topic(self.question.key_of_failures());
         self.start = Start::new(of_failures, self.host.now());
         self.refuted = self.host.refuted(self.topics()?).await?;
         self.start.learn(&self.refuted);
@@ -240,10 +241,12 @@ impl Cache<'_> {
         if self.refute_if_due(&states, own, &earlier, reply).await? {
             return Err(Unrecordable::Flaky);
         }
+        if !reply.status.is_ok() || states.iter().any(|it| it.is_of_failure) {
+            self.outdate_opposites(&states, reply).await?;
+        }
         if reply.status.is_ok() {
             return Ok(());
         }
-        self.outdate_passes(&states, reply).await?;
         if let Some(state) = own.last() {
             self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
         }
@@ -273,7 +276,7 @@ impl Cache<'_> {
             }
         }
         if code != 0 && !self.is_flaky() {
-            self.outdate_passes(&states, &reply).await?;
+            self.outdate_opposites(&states, &reply).await?;
         }
         Ok(false)
     }
@@ -420,9 +423,13 @@ impl Cache<'_> {
         Ok(true)
     }
 
-    /// Refutes the passes that it sees, and their tests, after a failure that need not be the
-    /// command's fault: it may act on its kind of terminal, or something may have disturbed it.
-    async fn outdate_passes(&mut self, states: &[State], reply: &Reply) -> Result<(), EvalError> {
+    /// Refutes the runs that it sees to have ended the other way, and their tests, without calling
+    /// the command flaky: it may act on its kind of terminal, or something may have disturbed it.
+    async fn outdate_opposites(
+        &mut self,
+        states: &[State],
+        reply: &Reply,
+    ) -> Result<(), EvalError> {
         let subjects = self.contradicted_verdicts(states, reply, Finding::Outdated).await?;
         if !subjects.is_empty() {
             let other = self.host.id().await?;

@@ -30,7 +30,7 @@ impl Cache<'_> {
             digests.extend(self.trace(&inputs).inputs_digest());
         }
         if self.states.is_empty() {
-            return Ok(Forgotten::UnknownInputs);
+            return Ok(Forgotten::Answers(Vec::new()));
         }
 
         let parts = self.parts().await?;

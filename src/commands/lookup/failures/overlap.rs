@@ -17,10 +17,10 @@ pub(super) enum Overlap {
     Exact(u64),
     /// The pass knows only whether the path existed.
     Existence(bool),
-    /// The same from a listing, so the workspace has to tell.
-    Listed,
+    /// The same from this listing, so the workspace has to tell.
+    Listed((Input, u64)),
     /// The pass depends on it in another form, so the workspace has to give the fingerprint.
-    Present,
+    Present(Option<(Input, u64)>),
 }
 
 /// The inputs of a pass with their shortened fingerprints, by [`Input::subject`].
@@ -46,22 +46,21 @@ impl<'a> PassInputs<'a> {
         if let Some((_, found)) = self.named(subject).find(|(own, _)| own == input) {
             return Overlap::Exact(*found);
         }
-        let counts = match input.kind {
+        match input.kind {
             Kind::State | Kind::Existence | Kind::Type | Kind::Relocatable | Kind::LockFile => {
-                return self.overlap_of_path(input);
+                self.overlap_of_path(input)
             }
             // The failure may have found an entry that the pass has made, and so leaves out.
-            Kind::Listing => self.find(subject, &[Kind::Listing]).is_some_and(|(own, _)| {
-                details(own).all(|name| details(input).any(|other| other == name))
-            }),
-            // A run has these only if they hinder it, or if its files are of unknown origin.
-            Kind::Machine => {
-                input.name == input::SANDBOX || subject.starts_with(input::MOUNT.as_bytes())
-            }
-            Kind::Stamp => true,
-            _ => false,
-        };
-        if counts { Overlap::Present } else { Overlap::Unrelated }
+            Kind::Listing => match self.find(subject, &[Kind::Listing]) {
+                Some(own) if details(&own.0).all(|name| details(input).any(|it| it == name)) => {
+                    Overlap::Present(Some(own.clone()))
+                }
+                _ => Overlap::Unrelated,
+            },
+            // A run has these only if its files are of unknown origin.
+            Kind::Stamp => Overlap::Present(None),
+            _ => Overlap::Unrelated,
+        }
     }
 
     fn overlap_of_path(&self, input: &Input) -> Overlap {
@@ -84,7 +83,7 @@ impl<'a> PassInputs<'a> {
             return Overlap::Existence(exists(*found));
         }
         if has_content.is_some() {
-            return Overlap::Present;
+            return Overlap::Present(has_content.cloned());
         }
         let (dir, name) = match memchr::memrchr(b'/', path) {
             Some(slash) => (&path[..slash.max(1)], &path[slash + 1..]),
@@ -92,8 +91,8 @@ impl<'a> PassInputs<'a> {
         };
         match self.find(dir, &[Kind::Listing]) {
             // The fingerprint of a lock file does not say whether it exists.
-            Some((own, _)) if input.kind != Kind::LockFile && details(own).all(|it| it != name) => {
-                Overlap::Listed
+            Some(own) if input.kind != Kind::LockFile && details(&own.0).all(|it| it != name) => {
+                Overlap::Listed(own.clone())
             }
             _ => Overlap::Unrelated,
         }

@@ -41,13 +41,15 @@ fn an_administrator_forgets_the_pass_of_main_that_it_has_refuted() {
 }
 
 #[test]
-fn forget_reaches_a_holder_that_is_away_or_fails_if_the_inputs_are_unknown() {
+fn forget_reaches_a_holder_that_is_away_or_warns_if_the_inputs_are_unknown() {
     let (founder, runner) = (Machine::new(""), Machine::new(""));
     runner.join(&founder, &["--label", "ci"]);
     assert!(runner.behaves("cat source").edit("1").test(&[]).is_cached());
     runner.stop();
     founder.behaves("cat source");
-    wait_for("the absence", || founder.attempt(&["run", "--forget"], &SUITE).code == 125);
+    wait_for("the absence", || {
+        founder.attempt(&["run", "--forget"], &SUITE).told.contains("is away")
+    });
     assert!(founder.edit("2").test(&[]).is_cached());
     assert_eq!(founder.edit("1").test(&["--forget"]).code, 0);
     runner.start(&[&founder]);

@@ -59,3 +59,57 @@ fn an_answer_that_was_made_from_a_failure_ends_when_that_is_flaky() {
     machine.behaves("exit 1").attempt(&["run", "--fresh"], &OTHER_SUITE);
     assert!(!machine.has_passed(&tolerant));
 }
+
+#[test]
+fn a_failure_ends_the_commands_in_which_it_was_no_part() {
+    let machine = Machine::new("");
+    let piped = format!("echo | {}", nested(""));
+    for (options, script) in [(&["run", "--no-parts"][..], nested("")), (&["run"], piped)] {
+        let line = ["sh", "-c", &script];
+        for _ in 0..2 {
+            machine.behaves("true").attempt(options, &line);
+            assert!(machine.has_passed(&line), "{script}");
+            machine.behaves("exit 1").test(&["--fresh"]);
+            assert!(!machine.has_passed(&line), "{script}");
+        }
+    }
+}
+
+#[test]
+fn failures_cross_the_border_of_an_inner_project_in_both_directions() {
+    let machine = Machine::new("");
+    let inner = machine.behaves("true").path("project/inner");
+    fs::create_dir(&inner).expect("made");
+    fs::write(inner.join("evalmesh.toml"), "").expect("written");
+    // The priority is no input.
+    let priority = rustix::process::getpriority_process(None).expect("it has one");
+    fs::write(inner.join("test.sh"), format!("test $(nice) = {priority}")).expect("written");
+    let evalmesh = env!("CARGO_BIN_EXE_evalmesh");
+    let passes = |prefix: &str, words: &str| {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", &format!("{prefix} '{evalmesh}' {words}")]);
+        command.envs(machine.home.command(&[]).get_envs().filter_map(|(k, v)| Some((k, v?))));
+        command.current_dir(machine.path("project")).output().expect("it runs").status.success()
+    };
+    let outer = format!("sh -c \"cd inner; {}\"", nested(""));
+
+    assert!(passes("", &format!("run {outer}")) && passes("", &format!("ran {outer}")));
+    assert!(!passes("cd inner; nice", "run sh test.sh"));
+    assert!(!passes("", &format!("ran {outer}")));
+
+    for words in ["run --forget sh test.sh", "run sh test.sh", "ran sh test.sh"] {
+        assert!(passes("cd inner;", words), "{words}");
+    }
+    assert!(!passes("nice", &format!("run {outer}")), "the part is not replayed");
+    assert!(!passes("cd inner;", "ran sh test.sh"));
+}
+
+#[test]
+fn a_failure_in_a_generated_directory_ends_the_command_that_makes_it() {
+    let machine = Machine::new("");
+    let line = ["sh", "-c", "mkdir -p out; echo 1 > out/a; sh suite.sh"];
+    assert!(machine.behaves("echo out/*").run(&line).is_cached());
+    machine.behaves("echo out/*; cat out/a; exit 1").test(&[]);
+    fs::remove_dir_all(machine.path("project/out")).expect("removed");
+    assert!(!machine.has_passed(&line));
+}
