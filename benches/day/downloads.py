@@ -72,7 +72,7 @@ class Downloads:
 
     def crates(self) -> Path:
         """All crates and their dependencies, as a directory source for cargo."""
-        sources = {pair.source.name: pair.source for pair in PAIRS if pair.installer == "cargo"}
+        sources = {it.source.name: it.source for it in PAIRS if it.source.origin == "crates"}
         lines = ["[workspace]", "[package]", 'name = "day"', "[lib]", 'path = "lib.rs"']
         lines += ["[dependencies]", *CRATE_PINS]
         for name, source in sources.items():

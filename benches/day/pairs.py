@@ -75,6 +75,8 @@ HECK = Source("crates", "heck", "0.5.0",
               "2304e00983f87ffb38b55b444b5e3b60a884b5d30c0fca7d82fe33449bbe55ea")
 URLENCODED = Source("crates", "form_urlencoded", "1.2.1",
                     "e13624c2627564efccf4934284bdd98cbaa14e79b0b5a141218e507b3a823456")
+LUA = Source("crates", "lua-src", "547.0.0",
+             "1edaf29e3517b49b8b746701e5648ccb5785cde1c119062cbabbc5d5cd115e42")
 EXPRESS, JEST, TYPESCRIPT, YARN, GO, C, JAVA, UV = (
     Source("own", name)
     for name in ("express", "jest", "typescript", "yarn", "go", "c", "java", "uv")
@@ -83,6 +85,34 @@ EXPRESS, JEST, TYPESCRIPT, YARN, GO, C, JAVA, UV = (
 BAD_BYTES = Edit("src/itsdangerous/encoding.py", '.lstrip(b"\\x00")', '.lstrip(b"\\x00\\xc0")')
 BAD_GCD = Edit("lib/gcd.c", ": a;", ": a + 1;")
 CLICK_UTILS = "src/click/utils.py"
+BAD_LUA = Edit("lua-5.4.7/lutf8lib.c", '{"len", utflen}', '{"length", utflen}')
+# The crate has only the sources of Lua's library.
+LUA_CHECK = ("check.c", """\
+#include "lua-5.4.7/lauxlib.h"
+#include "lua-5.4.7/lualib.h"
+int main(void) {
+    lua_State *state = luaL_newstate();
+    luaL_openlibs(state);
+    return luaL_dostring(state, "assert(utf8.len('abc') == 3)");
+}
+""")
+LUA_MAKE = ("Makefile", """\
+CFLAGS = -O2 -DLUA_USE_POSIX
+LDLIBS = -lm
+.PHONY: test
+test: check ; ./check
+check: check.o $(patsubst %.c,%.o,$(wildcard lua-5.4.7/*.c))
+""")
+LUA_CMAKE = ("CMakeLists.txt", """\
+cmake_minimum_required(VERSION 3.16)
+project(lua C)
+add_compile_options(-O2 -DLUA_USE_POSIX)
+file(GLOB sources lua-5.4.7/*.c)
+add_executable(check check.c ${sources})
+target_link_libraries(check m)
+enable_testing()
+add_test(NAME check COMMAND check)
+""")
 
 PAIRS = [
     Pair("click-pytest", CLICK, "uv pip", "pytest tests/test_basic.py tests/test_arguments.py",
@@ -133,6 +163,10 @@ PAIRS = [
          ignored="*.o /lib/check"),
     Pair("ctest", C, "none", "ctest --test-dir build", BAD_GCD, needs="cmake ctest ninja cc",
          configure="cmake -B build -G Ninja", build="cmake --build build"),
+    Pair("lua-make", LUA, "none", "make -s test", BAD_LUA, needs="make cc",
+         files=(LUA_CHECK, LUA_MAKE), ignored="*.o /check"),
+    Pair("lua-ninja", LUA, "none", "ctest --test-dir build", BAD_LUA, needs="cmake ctest ninja cc",
+         files=(LUA_CHECK, LUA_CMAKE), configure="cmake -B build -G Ninja", build="ninja -C build"),
     Pair("java", JAVA, "none", "java -ea -cp build BracketsTest",
          Edit("src/Brackets.java", "depth == 0", "true"), needs="java javac",
          build="javac -d build src/Brackets.java src/BracketsTest.java"),

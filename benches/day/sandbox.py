@@ -63,7 +63,8 @@ def fleet(evalmesh: Path, first: User, second: User) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def node(evalmesh: Path, home: Checkout) -> Iterator[None]:
+def node(evalmesh: Path, home: Checkout) -> Iterator[int]:
+    """Runs a user's node, and gives its process id."""
     log = home.folder / "node.log"
     with open(log, "w") as output:
         process = subprocess.Popen(
@@ -76,7 +77,7 @@ def node(evalmesh: Path, home: Checkout) -> Iterator[None]:
             if process.poll() is not None or time.monotonic() > deadline:
                 raise Broken(f"the node did not start: {log.read_text()}")
             time.sleep(0.05)
-        yield
+        yield process.pid
     finally:
         process.terminate()
         process.wait()
