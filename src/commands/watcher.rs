@@ -20,6 +20,7 @@ pub(super) mod declared;
 mod finish;
 mod hidden;
 pub(super) mod interference;
+mod last_stat;
 mod leftovers;
 mod locking;
 pub(super) mod output;
@@ -33,6 +34,7 @@ mod warnings;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::ffi::OsString;
 use std::fs;
 use std::io::{IsTerminal, stdin};
 use std::os::unix::fs::FileTypeExt;
@@ -47,6 +49,7 @@ use self::compilers::{Compilers, Hidden};
 use self::cost::{Cost, Stopwatch};
 pub(super) use self::finish::{Changed, Observed};
 use self::interference::Writes;
+use self::last_stat::LastStat;
 use self::leftovers::Leftovers;
 use self::locking::Locking;
 use self::output::Output;
@@ -119,6 +122,8 @@ pub(super) struct Watcher<'a> {
     changed: BTreeMap<PathBuf, ChangedPath>,
     /// For each of them, whether it was absent. Comparing paths costs more than hashing them.
     was_absent: FastMap<PathBuf, bool>,
+    /// The file names of the absent ones, which rule out most paths in [`Self::is_new`].
+    new_names: FastSet<Vec<u8>>,
     /// The paths that it changed in the directories that it created.
     changed_below: FastSet<PathBuf>,
     /// The missing paths that it has tried to remove.
@@ -166,13 +171,15 @@ pub(super) struct Watcher<'a> {
     /// Whether it followed a symlink to an absolute path in the workspace, or a path such as
     /// `../app` back into it. In a copy of the workspace, these still lead to the original.
     enters_workspace_by_name: bool,
-    /// Paths known not to be symlinks, which saves `readlink` calls in [`Self::resolve`].
-    non_symlinks: FastSet<PathBuf>,
+    stat: LastStat,
+    /// Paths known to have no symlink in any component, for [`Self::resolve`]. Here and below the
+    /// keys are strings, which hash several times faster than paths.
+    non_symlinks: FastSet<OsString>,
     /// Memoizes [`Rules::kind`] until the rules change.
-    kinds: FastMap<PathBuf, PathKind>,
+    kinds: FastMap<OsString, PathKind>,
     /// The accesses already handled, by process and kind of access: compilers repeat them hundreds
     /// of times. Cleared at each `exec` and whenever a symlink may have changed.
-    handled_accesses: FastMap<(usize, Access), FastSet<PathBuf>>,
+    handled_accesses: FastMap<(usize, Access), FastSet<OsString>>,
 }
 
 /// A path as the command first found it.
@@ -295,23 +302,9 @@ impl EventSink for Watcher<'_> {
     }
 
     fn on_access(&mut self, path: &Path, access: Access) {
-        self.stopwatch.on_event(self.processes.traits().compiles);
-        self.writes.inspect(|writes| writes.on_access());
-        if access == Access::Stat && self.is_first_probe(path) {
-            return;
-        }
-        let handled = self.handled_accesses.entry((self.current_process, access)).or_default();
-        if self.unrecordable.is_some() || handled.contains(path) {
-            return;
-        }
-        let resolved = self.track(path, access);
-        // Another process may create a file or add an entry, and undo that before the end.
-        let is_absent =
-            |path| self.accessed.get(path).is_some_and(|it| it.version == Version::Absent);
-        if access != Access::List && !resolved.as_ref().is_some_and(is_absent) {
-            let handled = self.handled_accesses.entry((self.current_process, access));
-            handled.or_default().insert(path.to_owned());
-        }
+        self.stat.begin_access();
+        self.track_unless_handled(path, access);
+        self.stat.end_access();
     }
 
     fn on_change(&mut self, path: &Path, change: Change<'_>) {
@@ -421,6 +414,7 @@ impl<'a> Watcher<'a> {
             searches: Searches::new(),
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),
+            new_names: FastSet::default(),
             changed_below: FastSet::default(),
             cleared: FastSet::default(),
             last_new_listing: None,
@@ -445,6 +439,7 @@ impl<'a> Watcher<'a> {
             last_run_files: BTreeSet::new(),
             stopwatch: Stopwatch::start(),
             enters_workspace_by_name: false,
+            stat: LastStat::default(),
             non_symlinks: FastSet::default(),
             kinds: FastMap::default(),
             handled_accesses: FastMap::default(),
@@ -501,21 +496,22 @@ impl<'a> Watcher<'a> {
     /// Whether the command created this path or one of its ancestors.
     fn is_new(&self, path: &Path) -> bool {
         let was_absent = |dir| self.was_absent.get(dir) == Some(&true);
-        !self.was_absent.is_empty() && path.ancestors().any(was_absent)
+        let mut names = path.as_os_str().as_encoded_bytes().rsplit(|byte| *byte == b'/');
+        names.any(|name| self.new_names.contains(name)) && path.ancestors().any(was_absent)
     }
 
     fn kind(&mut self, path: &Path) -> PathKind {
-        if let Some(kind) = self.kinds.get(path) {
+        if let Some(kind) = self.kinds.get(path.as_os_str()) {
             return *kind;
         }
         let kind = self.rules.kind(path);
-        self.kinds.insert(path.to_owned(), kind);
+        self.kinds.insert(path.into(), kind);
         kind
     }
 
     /// A FIFO has no content to compare, so a command that opens one is cached only if it made it.
     fn reject_foreign_fifo(&mut self, path: &Path) {
-        let is_fifo = || fs::symlink_metadata(path).is_ok_and(|it| it.file_type().is_fifo());
+        let is_fifo = || self.stat.of(path).is_ok_and(|it| it.file_type().is_fifo());
         if is_fifo() && !self.is_changed(path) && self.kind(path) != PathKind::Ignored {
             self.mark_unrecordable(Unrecordable::Fifo(path.to_owned()));
         }

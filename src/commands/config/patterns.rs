@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use globset::{GlobBuilder, GlobSet};
+use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
 use crate::memo::state::BaseDirs;
@@ -14,6 +15,10 @@ pub(crate) fn any_matches(patterns: &[String], name: impl AsRef<[u8]>) -> bool {
 }
 
 fn matches(pattern: &str, name: &[u8]) -> bool {
+    // Most patterns of a list fail here.
+    if pattern.as_bytes().first().is_some_and(|it| *it != b'*' && name.first() != Some(it)) {
+        return false;
+    }
     let Some((start, rest)) = pattern.split_once('*') else { return pattern.as_bytes() == name };
     let Some(name) = name.strip_prefix(start.as_bytes()) else { return false };
     match rest.split_once('*') {
@@ -32,6 +37,8 @@ pub(crate) struct Place {
     base: Option<PathBuf>,
     /// The patterns of the following names.
     names: Vec<String>,
+    /// Finds a text that each path in it has. That is far cheaper than comparing components.
+    sign: Box<Finder<'static>>,
 }
 
 impl Place {
@@ -57,23 +64,26 @@ impl Place {
             }
             resolved(&base)
         });
-        Some(Self { base, names: names.map(str::to_owned).collect() })
+        Some(Self::with_names(base, names.map(str::to_owned).collect()))
     }
 
     pub(crate) fn at(path: PathBuf) -> Self {
-        Self { base: Some(path), names: Vec::new() }
+        Self::with_names(Some(path), Vec::new())
+    }
+
+    fn with_names(base: Option<PathBuf>, names: Vec<String>) -> Self {
+        let texts = names.iter().flat_map(|name| name.split('*')).map(str::as_bytes);
+        let of_base = || Some(base.as_ref()?.file_name()?.as_encoded_bytes());
+        let sign = texts.max_by_key(|text| text.len()).or_else(of_base).unwrap_or_default();
+        let sign = Box::new(Finder::new(sign).into_owned());
+        Self { base, names, sign }
     }
 
     /// The file or folder that the pattern names, if `path` is that or lies below it. A project is
     /// not part of a place just because it lies in it.
     pub(crate) fn root_of<'a>(&self, path: &'a Path, workspace: &Path) -> Option<&'a Path> {
-        // Comparing bytes is far cheaper than comparing components, and rules out most paths.
-        let bytes = path.as_os_str().as_encoded_bytes();
-        let has = |name: &[u8]| name.is_empty() || memchr::memmem::find(bytes, name).is_some();
-        let last =
-            self.names.last().map(|name| name.split('*').next().unwrap_or_default().as_bytes());
-        let last = last.or_else(|| Some(self.base.as_ref()?.file_name()?.as_encoded_bytes()));
-        if !last.is_none_or(has) || self.base.as_ref().is_some_and(|base| !path.starts_with(base)) {
+        self.sign.find(path.as_os_str().as_encoded_bytes())?;
+        if self.base.as_ref().is_some_and(|base| !path.starts_with(base)) {
             return None;
         }
         let is_root = |dir: &&Path| {

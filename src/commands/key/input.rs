@@ -351,10 +351,15 @@ fn of_property(value: &[u8]) -> Digest {
 
 /// Fingerprints the state of a path. A huge file is identified by its stamp.
 pub(crate) fn of_state(path: &Path) -> Digest {
-    match fs::symlink_metadata(path) {
+    of_entry(path, &fs::symlink_metadata(path))
+}
+
+/// The same, with the result of an `lstat` that has just been made.
+pub(crate) fn of_entry(path: &Path, entry: &io::Result<fs::Metadata>) -> Digest {
+    match entry {
         Ok(metadata) if metadata.len() > MAX_HASHED_BYTES => of_stamp(path),
-        Ok(metadata) => state::of_entry(path, &metadata),
-        Err(error) => state::of_failure(&error),
+        Ok(metadata) => state::of_entry(path, metadata),
+        Err(error) => state::of_failure(error),
     }
 }
 

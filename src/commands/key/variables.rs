@@ -100,8 +100,25 @@ pub(crate) fn is_secret(name: &OsStr) -> bool {
 
 /// The words of a text that could be names of variables.
 pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = &str> {
-    let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
-    words.filter(|word| word.len() > 1).filter_map(|word| str::from_utf8(word).ok())
+    word_bytes(text).filter_map(|word| str::from_utf8(word).ok())
+}
+
+/// Those of the [`words`] that have no lower-case letter.
+pub(crate) fn upper_case_words(text: &[u8]) -> impl Iterator<Item = &str> {
+    let words = word_bytes(text).filter(|word| !word.iter().any(u8::is_ascii_lowercase));
+    words.filter_map(|word| str::from_utf8(word).ok())
+}
+
+/// Whether `word` is one of the [`words`].
+pub(crate) fn has_word(text: &[u8], word: &str) -> bool {
+    memchr::memmem::find_iter(text, word).any(|at| {
+        let with_neighbours = &text[at.saturating_sub(1)..text.len().min(at + word.len() + 1)];
+        word_bytes(with_neighbours).any(|it| it == word.as_bytes())
+    })
+}
+
+fn word_bytes(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').filter(|it| it.len() > 1)
 }
 
 /// The names of the variables that a line of code seems to read, as in `$NAME`, `getenv("NAME")` or
@@ -140,6 +157,15 @@ pub(crate) fn tested_in(line: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_search_for_a_word_agrees_with_splitting() {
+        for text in ["size", "a.size()", "st_size", "sizes", "sizesize size", "sizesize", "é size"]
+        {
+            let is_word = words(text.as_bytes()).any(|word| word == "size");
+            assert_eq!(has_word(text.as_bytes(), "size"), is_word, "{text}");
+        }
+    }
 
     #[test]
     fn reads_of_variables_are_told_from_other_words() {

@@ -9,6 +9,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use foldhash::fast::RandomState;
 use memchr::memmem;
 
 use crate::commands::config::part::{Part, PartKind, PartRule};
@@ -36,6 +37,8 @@ const MIN_NAME_LEN: usize = 4;
 const MIN_WORKSPACE_NAME_LEN: usize = 3;
 /// Larger files outside the workspace are data, whatever their names.
 const MAX_SETTINGS_BYTES: usize = 64 * 1024;
+/// Up to so many names are searched for one by one.
+const MAX_SEARCHED_NAMES: usize = 32;
 /// Where the scripts of the operating system are.
 const SYSTEM_DIRS: [&str; 4] = ["/bin", "/usr/bin", "/usr/lib", "/usr/share"];
 /// Variables whose values count as whole words, however short they are.
@@ -216,12 +219,12 @@ struct Names<'a> {
     /// The name of the workspace, until it is found in an argument or in a file of the project.
     unexplained_name: Option<&'a [u8]>,
     /// The probed files that nothing has named so far, by the longest word in their names.
-    probed: HashMap<Vec<u8>, Vec<PathBuf>>,
+    probed: HashMap<Vec<u8>, Vec<PathBuf>, RandomState>,
 }
 
 impl<'a> Names<'a> {
     fn new(question: &'a Question, observed: &'a Observed) -> Self {
-        let mut probed: HashMap<_, Vec<_>> = HashMap::new();
+        let mut probed: HashMap<_, Vec<_>, _> = HashMap::default();
         for path in &observed.probed {
             let name = path.file_name().unwrap_or_default().as_encoded_bytes();
             let word = file_names(name).max_by_key(|word| word.len()).unwrap_or_default();
@@ -311,11 +314,10 @@ impl<'a> Names<'a> {
 
     fn add_variables(&mut self, text: &[u8]) {
         let project = &self.question.project;
-        let is_upper_case = |word: &&str| !word.bytes().any(|byte| byte.is_ascii_lowercase());
-        let words: BTreeSet<_> = variables::words(text).filter(is_upper_case).collect();
+        let words: BTreeSet<_> = variables::upper_case_words(text).collect();
         let counts = |name: &&str| {
-            project.passes(name.as_ref())
-                && (project.profiles().is_ambient(name) || *name == "PATH" && examines_path(text))
+            (project.profiles().is_ambient(name) || *name == "PATH" && examines_path(text))
+                && project.passes(name.as_ref())
         };
         self.variables.extend(words.into_iter().filter(counts).map(str::to_owned));
     }
@@ -346,8 +348,12 @@ impl<'a> Names<'a> {
         if self.probed.is_empty() {
             return;
         }
-        file_names(code).for_each(|word| drop(self.probed.remove(word)));
-        if variables::words(code).any(|word| self.measuring_words.iter().any(|it| it == word)) {
+        // A search for one name is far faster than splitting the text.
+        let occurs = |word: &[u8]| memmem::find(code, word).is_some();
+        if self.probed.len() > MAX_SEARCHED_NAMES || self.probed.keys().any(|it| occurs(it)) {
+            file_names(code).for_each(|word| drop(self.probed.remove(word)));
+        }
+        if self.measuring_words.iter().any(|word| variables::has_word(code, word)) {
             self.probed.retain(|word, _| word == b".git");
         }
     }
@@ -381,7 +387,7 @@ fn named_outside(files: &[PathBuf], dirs: &BaseDirs) -> Vec<Input> {
 
 /// The words of a text that could be names of files.
 fn file_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split(|byte| !byte.is_ascii_alphanumeric() && !b"_.-".contains(byte))
+    text.split(|byte| !byte.is_ascii_alphanumeric() && !matches!(byte, b'_' | b'.' | b'-'))
 }
 
 /// Whether code takes the name of its directory, as in `$(notdir $(CURDIR))`. The outputs do not

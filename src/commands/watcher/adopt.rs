@@ -1,6 +1,5 @@
 //! Takes over the inputs of a part, as if the current process had accessed them.
 
-use std::fs;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -34,8 +33,11 @@ impl<'a> Watcher<'a> {
             let path = self.question.dirs.path(&input.name);
             match input.kind {
                 Kind::State | Kind::Relocatable | Kind::LockFile => {
-                    let is_file = fs::symlink_metadata(&path).is_ok_and(|it| it.is_file());
-                    self.on_access(&path, if is_file { Access::Read } else { Access::ReadLink });
+                    self.stat.begin_access();
+                    let is_file = self.stat.of(&path).is_ok_and(|it| it.is_file());
+                    let access = if is_file { Access::Read } else { Access::ReadLink };
+                    self.track_unless_handled(&path, access);
+                    self.stat.end_access();
                 }
                 // It may have tried to open the file. After a mere `stat`, a compiler would be
                 // trusted not to mind that the command makes the file later.

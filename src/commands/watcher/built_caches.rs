@@ -73,7 +73,10 @@ impl Watcher<'_> {
 
         let paths = &mut self.built_caches.paths;
         if !paths.contains_key(path) {
-            paths.insert(path.to_owned(), Looks { was_absent: !exists(path), ..Looks::default() });
+            paths.insert(
+                path.to_owned(),
+                Looks { was_absent: self.stat.of(path).is_err(), ..Looks::default() },
+            );
         }
         let Some(looks) = paths.get_mut(path) else { return };
         looks.by_tool |= by_tool;

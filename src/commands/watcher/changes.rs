@@ -307,7 +307,11 @@ impl Watcher<'_> {
         {
             self.mark_unrecordable(reason);
         }
-        self.was_absent.insert(path.to_owned(), input::is_absent(changed.before));
+        let was_absent = input::is_absent(changed.before);
+        if was_absent {
+            self.new_names.insert(path.file_name().unwrap_or_default().as_encoded_bytes().into());
+        }
+        self.was_absent.insert(path.to_owned(), was_absent);
         self.changed.insert(path.to_owned(), changed);
         if self.changed.len() > MAX_INPUTS {
             self.mark_unrecordable(Unrecordable::TooManyFiles);
@@ -325,7 +329,7 @@ impl Watcher<'_> {
     /// Invalidates the set of paths known not to be symlinks before `path` changes. It is cleared
     /// entirely, because paths below `path` may be affected too.
     fn invalidate_non_symlinks(&mut self, path: &Path) {
-        if self.non_symlinks.contains(path) {
+        if self.non_symlinks.contains(path.as_os_str()) {
             self.non_symlinks.clear();
         }
     }

@@ -59,8 +59,8 @@ impl<'a> Compilers<'a> {
         calls.of_cwds.extend(of_cwd);
     }
 
-    /// Notes that a compiler opens a file, which may be gone by the end of the command. Returns
-    /// whether the file has options that are unknown. `linked` is its path with symlinks.
+    /// Notes that a compiler opens a regular file, which may be gone by the end of the command.
+    /// Returns whether the file has options that are unknown. `linked` is its path with symlinks.
     pub(super) fn on_read(
         &mut self,
         rule: &'a PartRule,
@@ -71,10 +71,10 @@ impl<'a> Compilers<'a> {
         let calls = self.calls(rule);
         // A source knows itself by that path, wherever it leads.
         let location = Location::of(linked, dirs);
-        if location != Location::of(path, dirs) && path.is_file() && read_text(path).is_some() {
+        if location != Location::of(path, dirs) && read_text(path).is_some() {
             calls.of_sources.extend(location);
         }
-        if calls.written.contains(path) || calls.searched.contains(path) || !path.is_file() {
+        if calls.written.contains(path) || calls.searched.contains(path) {
             return false;
         }
         calls.searched.insert(path.to_owned());

@@ -68,6 +68,7 @@ impl<'a> Watcher<'a> {
     pub(super) fn track_opening(&mut self, named: &Path, resolved: &Path, access: Access) {
         let (compiler, dirs) = (self.processes.traits().compiler, &self.question.dirs);
         match compiler {
+            Some(_) if !self.stat.is_file(resolved) => {}
             Some(rule) if self.compilers.on_read(rule, named, resolved, dirs) => {
                 self.track_processor()
             }

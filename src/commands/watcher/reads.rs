@@ -10,7 +10,7 @@ use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
 use crate::commands::config::aliases;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{Contents, GitUse, Targets};
-use crate::commands::key::input::{Input, Kind, entry_modified};
+use crate::commands::key::input::{self, Input, Kind};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::commands::workspace::rules::PathKind;
 use crate::memo::state;
@@ -23,6 +23,26 @@ const MAX_HASHED_UNREAD_BYTES: u64 = 128 * 1024 * 1024;
 const SMALL_FILE_BYTES: u64 = 64 * 1024;
 
 impl Watcher<'_> {
+    pub(super) fn track_unless_handled(&mut self, path: &Path, access: Access) {
+        self.stopwatch.on_event(self.processes.traits().compiles);
+        self.writes.inspect(|writes| writes.on_access());
+        if access == Access::Stat && self.is_first_probe(path) {
+            return;
+        }
+        let handled = self.handled_accesses.entry((self.current_process, access)).or_default();
+        if self.unrecordable.is_some() || handled.contains(path.as_os_str()) {
+            return;
+        }
+        let resolved = self.track(path, access);
+        // Another process may create a file or add an entry, and undo that before the end.
+        let is_absent =
+            |path| self.accessed.get(path).is_some_and(|it| it.version == Version::Absent);
+        if access != Access::List && !resolved.as_ref().is_some_and(is_absent) {
+            let handled = self.handled_accesses.entry((self.current_process, access));
+            handled.or_default().insert(path.into());
+        }
+    }
+
     /// Handles an access. Returns the path without symlinks, unless the access fails on the way.
     pub(super) fn track(&mut self, path: &Path, access: Access) -> Option<PathBuf> {
         if let Some(name) = self.question.search_path.note(path, &mut self.searches) {
@@ -43,7 +63,7 @@ impl Watcher<'_> {
                 self.track_read(&resolved);
             }
             // On anything but a symlink, `readlink` fails and reveals only the file type.
-            Access::ReadLink if resolved.is_symlink() => self.track_read(&resolved),
+            Access::ReadLink if self.stat.is_symlink(&resolved) => self.track_read(&resolved),
             Access::ReadLink | Access::Stat | Access::LinkStat => {
                 self.track_access(&resolved, Exposure::Metadata);
             }
@@ -132,7 +152,7 @@ impl Watcher<'_> {
             traits.profiles.iter().any(|it| any_matches(&it.keeps, name.as_encoded_bytes()));
         let mut is_lenient = traits.overwrites_outputs && !is_kept;
         let large_len = || {
-            let len = fs::symlink_metadata(path).map_or(0, |it| it.len());
+            let len = self.stat.of(path).map_or(0, |it| it.len());
             if len > SMALL_FILE_BYTES { len } else { 0 }
         };
         let (mut exposure, mut is_probed) = (exposure, !is_read && self.is_probe(path));
@@ -167,9 +187,13 @@ impl Watcher<'_> {
             Kind::State
         };
         // The version comes first, so that a change while the file is hashed shows later.
-        let version = Version::of(path);
-        let fingerprint = fingerprint(kind, path);
-        let modified = if version == Version::Absent { None } else { entry_modified(path) };
+        let entry = self.stat.of(path);
+        let version = Version::of_entry(&entry);
+        let fingerprint = match kind {
+            Kind::State => input::of_entry(path, &entry),
+            _ => fingerprint(kind, path),
+        };
+        let modified = entry.and_then(|it| it.modified()).ok();
         let accessed =
             AccessedPath { kind, fingerprint, version, modified, exposure, is_lenient, is_probed };
         self.accessed.insert(path.to_owned(), accessed);
@@ -220,8 +244,9 @@ impl Watcher<'_> {
     /// Notes the origin of a file before the command can replace it, and who reads it.
     fn track_derived(&mut self, path: &Path, is_in_cache: bool, exposure: Exposure) {
         let unit = self.processes.unit();
-        if !self.derived.contains_key(path) && path.is_file() {
-            let (version, origin) = (Version::of(path), self.origins.of(path));
+        if self.stat.is_file(path) && !self.derived.contains_key(path) {
+            let version = Version::of_entry(&self.stat.of(path));
+            let origin = self.origins.of(path);
             let derived = Derived { origin, version, is_in_cache, unit, readers: Vec::new() };
             self.derived.insert(path.to_owned(), derived);
         }

@@ -1,7 +1,8 @@
 //! Resolves paths as the kernel does, and makes inputs of what the lookup passes through.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use super::{Exposure, Watcher};
@@ -16,6 +17,14 @@ impl Watcher<'_> {
     /// component is followed only if `follows_last_symlink` is set. Returns `None` if the kernel's
     /// lookup will fail on the way.
     pub(super) fn resolve(&mut self, path: &Path, follows_last_symlink: bool) -> Option<PathBuf> {
+        if self.is_in_real_dir(path)
+            && (!follows_last_symlink
+                || self.non_symlinks.contains(path.as_os_str())
+                || !self.stat.is_symlink(path))
+        {
+            return Some(path.to_owned());
+        }
+
         let parts = |path: &Path| -> Vec<OsString> {
             path.components().rev().map(|part| part.as_os_str().to_owned()).collect()
         };
@@ -41,7 +50,9 @@ impl Watcher<'_> {
                 }
                 _ => {}
             }
-            if rest.is_empty() && !follows_last_symlink || self.non_symlinks.contains(&resolved) {
+            if rest.is_empty() && !follows_last_symlink
+                || self.non_symlinks.contains(resolved.as_os_str())
+            {
                 continue;
             }
             if let Ok(target) = fs::read_link(&resolved) {
@@ -64,9 +75,19 @@ impl Watcher<'_> {
                 rest.extend(parts(&target));
             } else if !rest.is_empty() {
                 // Remember only ancestors, which many paths share.
-                self.non_symlinks.insert(resolved.clone());
+                self.non_symlinks.insert(resolved.clone().into());
             }
         }
         Some(resolved)
+    }
+
+    /// Whether a path is a plain name in a directory that is known to resolve to itself.
+    fn is_in_real_dir(&self, path: &Path) -> bool {
+        let bytes = path.as_os_str().as_bytes();
+        let Some(slash) = memchr::memrchr(b'/', bytes) else { return false };
+        let (dir, name) = bytes.split_at(slash);
+        !matches!(name, b"/" | b"/." | b"/..")
+            && dir != b"/"
+            && self.non_symlinks.contains(OsStr::from_bytes(dir))
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -29,11 +30,11 @@ pub(super) enum Version {
 }
 
 impl Version {
-    pub(super) fn of(path: &Path) -> Self {
-        match fs::symlink_metadata(path) {
+    pub(super) fn of_entry(entry: &io::Result<fs::Metadata>) -> Self {
+        match entry {
             Err(_) => Self::Absent,
             Ok(it) if it.is_file() || it.is_symlink() => {
-                Self::File { stamp: Stamp::of(&it), is_linked: it.nlink() > 1 }
+                Self::File { stamp: Stamp::of(it), is_linked: it.nlink() > 1 }
             }
             Ok(_) => Self::Other,
         }
@@ -49,7 +50,7 @@ impl Version {
     /// Whether `path` is this file, as far as its origin depends on that.
     pub(super) fn is_same_file(mut self, path: &Path) -> bool {
         self.link();
-        self.is_same(Self::of(path))
+        self.is_same(Self::of_entry(&fs::symlink_metadata(path)))
     }
 
     fn is_same(self, now: Self) -> bool {
@@ -90,7 +91,7 @@ impl Watcher<'_> {
 
     /// Whether a path is no longer what the command first found, and not because of the command.
     pub(super) fn is_disturbed(&self, path: &Path, accessed: &AccessedPath) -> bool {
-        let now = Version::of(path);
+        let now = Version::of_entry(&self.stat.of(path));
         let is_same = match (accessed.version, now) {
             (Version::File { .. }, Version::File { .. }) if accessed.kind == Kind::Type => true,
             _ => accessed.version.is_same(now),
