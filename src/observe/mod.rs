@@ -280,7 +280,7 @@ pub(crate) trait EventSink {
     fn on_no_stand_in(&mut self, _why: NoStandIn) {}
     /// Replies to the current process's [`ask_observer`]. From the `unwatched` descriptors, its
     /// program could get data without an event.
-    fn on_message(&mut self, _message: &[u8], _unwatched: &[RawFd]) -> Option<Vec<u8>> {
+    fn on_message(&mut self, _message: &[u8], _unwatched: &[RawFd], _: Hold) -> Option<Vec<u8>> {
         None
     }
     /// Receives a copy of the command's output, which needs no forwarding. What went to a regular
@@ -443,6 +443,11 @@ pub(crate) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<End
 /// it executes another program.
 pub(crate) fn become_stand_in() {
     system::become_stand_in();
+}
+
+/// Keeps a stand-in within [`ask_observer`] until it is dropped. Other processes go on meanwhile.
+pub(crate) struct Hold {
+    _locked_mailbox: std::fs::File,
 }
 
 /// Sends a stand-in's message about its command to the observer's sink, and returns the reply.

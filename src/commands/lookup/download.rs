@@ -20,7 +20,7 @@ use crate::reply::Reply;
 
 /// For how long the rate is measured, and how much a run must save at least.
 const COMMAND_GRACE: Duration = Duration::from_secs(1);
-/// The same for a part. A build has many, and stands still during each download.
+/// The same for a part. A build has many, and each download holds up one of its jobs.
 const PART_GRACE: Duration = Duration::from_millis(500);
 /// This machine may be slower than the producer, and a run takes processor time from others.
 const RUN_TIME_FACTOR: u32 = 2;

@@ -8,7 +8,7 @@ use super::{Known, Parts};
 use crate::commands::lookup::nested::LOCAL_MARKER;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Watcher;
-use crate::observe::{Access, Change, Channel, EventSink, NoStandIn, Process, Untracked};
+use crate::observe::{Access, Change, Channel, EventSink, Hold, NoStandIn, Process, Untracked};
 
 impl EventSink for Parts<'_, '_> {
     fn on_process(&mut self, process: Process) {
@@ -46,7 +46,7 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn is_tracking(&self) -> bool {
-        self.whole.is_tracking() || !self.running.is_empty()
+        self.whole.is_tracking() || !self.running.is_empty() || !self.lookups.is_empty()
     }
 
     fn on_access(&mut self, path: &Path, how: Access) {
@@ -60,6 +60,7 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn on_change(&mut self, path: &Path, how: Change<'_>) {
+        self.changes += 1;
         self.check_conflict(path);
         if let Change::Rename { to } = how {
             self.check_conflict(to);
@@ -119,14 +120,17 @@ impl EventSink for Parts<'_, '_> {
         self.note_no_stand_in(self.current, why);
     }
 
-    fn on_message(&mut self, message: &[u8], unwatched: &[RawFd]) -> Option<Vec<u8>> {
-        match postcard::from_bytes(message).ok()? {
-            Message::Begin(begin) => postcard::to_stdvec(&self.begin(begin, unwatched)?).ok(),
+    fn on_message(&mut self, message: &[u8], unwatched: &[RawFd], hold: Hold) -> Option<Vec<u8>> {
+        self.store.collect(|_| false);
+        let order = match postcard::from_bytes(message).ok()? {
+            Message::Begin(begin) => self.begin(begin, unwatched, hold)?,
+            Message::Resume => self.resume(hold)?,
             Message::End(end) => {
-                self.end(end);
-                None
+                self.end(end, hold);
+                return Some(Vec::new());
             }
-        }
+        };
+        postcard::to_stdvec(&order).ok()
     }
 
     fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {

@@ -16,6 +16,8 @@ pub(super) type Chunks = Vec<(Channel, Vec<u8>)>;
 #[derive(Serialize, Deserialize)]
 pub(super) enum Message {
     Begin(Begin),
+    /// Follows [`Order::Wait`].
+    Resume,
     End(End),
 }
 
@@ -63,6 +65,8 @@ pub(super) struct End {
 /// The reply to [`Begin`]. Without one, the stand-in becomes the program.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Order {
+    /// It is being looked up. Ask again when that is over.
+    Wait,
     /// Run it, and report its end.
     Run,
     /// Its files are restored. Print this, and succeed.

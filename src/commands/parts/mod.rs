@@ -12,6 +12,7 @@
 
 mod choice;
 mod events;
+mod lookup;
 mod message;
 mod running;
 mod shares;
@@ -26,17 +27,17 @@ use std::time::Duration;
 
 use tracing::debug;
 
+use self::lookup::{Found, Hit, Lookup, Pending};
 pub(crate) use self::message::Terms;
 use self::message::{Begin, End, Order};
 use self::running::Running;
 use self::shares::Shares;
 pub(crate) use self::stand_in::stand_in;
 pub(crate) use self::store::PartCache;
-use self::store::{Store, Unrecorded};
+use self::store::{Ending, Failure, Store};
 use super::config::part::{PartKind, PartRule};
 use super::key::question::Question;
-use super::lookup::cache::{Before, Cache, Used};
-use super::lookup::download::Downloads;
+use super::lookup::cache::{Before, Used};
 use super::lookup::nested;
 use super::reasons::no_part::NoPart;
 use super::reasons::unrecordable::Unrecordable;
@@ -47,10 +48,9 @@ use super::watcher::interference::Writes;
 use super::workspace::history::{CheapParts, History};
 use super::workspace::origins::Origins;
 use super::{now, with_probability};
-use crate::client::Policy;
 use crate::id::Digest;
 use crate::memo::refuted::UsedPart;
-use crate::observe::{Access, EventSink, Untracked};
+use crate::observe::{Access, EventSink, Hold, Untracked};
 
 /// A test or script that ends sooner costs less than its lookup and its record.
 const MIN_DURATION: Duration = Duration::from_millis(20);
@@ -102,6 +102,10 @@ pub(super) struct Parts<'a, 'w> {
     expected: BTreeMap<usize, String>,
     /// By the number of the stand-in.
     running: BTreeMap<usize, Running>,
+    /// Likewise.
+    lookups: BTreeMap<usize, Pending>,
+    /// How many changes of files the command has made.
+    changes: u64,
     shares: Shares,
     /// The checks that have begun. One that is repeated within a command is meant to run again.
     checks: HashSet<(Digest, Digest)>,
@@ -154,6 +158,8 @@ impl<'a, 'w> Parts<'a, 'w> {
             current: 0,
             expected: BTreeMap::new(),
             running: BTreeMap::new(),
+            lookups: BTreeMap::new(),
+            changes: 0,
             shares: Shares::new(now()),
             checks: HashSet::new(),
             tally: Tally::default(),
@@ -162,7 +168,11 @@ impl<'a, 'w> Parts<'a, 'w> {
 
     /// Waits until the answers of the exited command's parts are recorded.
     pub(super) fn finish(mut self) -> Tally {
-        self.store.wait_for_all_but(0);
+        // A part was killed while it waited, so the command may have ended because of that wait.
+        if !std::mem::take(&mut self.lookups).is_empty() {
+            self.whole.on_untracked(Untracked::Signal);
+        }
+        self.store.collect(|_| true);
         self.note_missing_stand_ins();
         self.history.save_cheap_parts(&self.cheap);
         let Store { used, flaky, mut uncached, differing_files, lost, .. } = self.store;
@@ -171,8 +181,8 @@ impl<'a, 'w> Parts<'a, 'w> {
         Tally { uncached, differing_files, lost, used, has_flaky: flaky > 0, ..self.tally }
     }
 
-    /// Looks up the part of the current process. `None` if it is no part after all.
-    fn begin(&mut self, begin: Begin, unwatched: &[RawFd]) -> Option<Order> {
+    /// Begins to look up the part of the current process. `None` if it is no part after all.
+    fn begin(&mut self, begin: Begin, unwatched: &[RawFd], hold: Hold) -> Option<Order> {
         self.expected.remove(&self.current);
         let known = self.processes.get_mut(self.current)?;
         known.is_stand_in = true;
@@ -201,11 +211,10 @@ impl<'a, 'w> Parts<'a, 'w> {
         }
         let Begin { program, argv, env, cwd, streams, identity, descriptors, terms, .. } = begin;
         let descriptors = if rule.ignores_descriptors { Vec::new() } else { descriptors };
-        let kind = rule.kind;
         let mut question =
             self.question.of_part(rule, (program, argv), env, cwd, streams, identity);
         question.variables.add_descriptors(&descriptors);
-        let (question, host) = (Arc::new(question), self.store.cache.host.clone());
+        let question = Arc::new(question);
         let is_repeated =
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));
         let must_run = terms.is_fresh
@@ -216,35 +225,61 @@ impl<'a, 'w> Parts<'a, 'w> {
             || self.whole.always_runs()
             || with_probability(self.store.cache.verified_percent);
 
-        let (started, mut cache) = (now(), Cache::new(&host, &question));
-        cache.downloads = Downloads::before_run(&question, Policy::Normal);
-        self.store.call(cache.begin(None))?;
-        while !must_run && self.store.call(cache.next_answer())?.is_some() {
-            let used = cache.used.take()?;
-            // A test runner that tries again after a failure expects a real run.
-            let Some(manifest) = Manifest::of(&used.reply).filter(|_| used.reply.status.is_ok())
-            else {
-                continue;
-            };
-            match self.replay(&question, kind, &used, &manifest) {
-                Ok(order) => {
-                    debug!(part = %host.redact(&question.line()), id = %used.id, "replayed");
-                    self.store.used.extend(cache.part.iter().chain(&manifest.parts).cloned());
-                    self.tally.cached += 1;
-                    let saved = manifest.cost.as_found.saturating_sub(started.elapsed());
-                    *self.tally.saved.get_or_insert_default() += saved;
-                    return Some(order);
-                }
-                Err(reason) => cache.declined = cache.declined.or(Some(reason)),
+        Some(
+            self.look_up(Lookup { question, must_run, started: now(), rejected: Vec::new() }, hold),
+        )
+    }
+
+    fn look_up(&mut self, lookup: Lookup, hold: Hold) -> Order {
+        let pending = lookup.spawn(self.store.cache.host.clone(), self.changes, hold);
+        self.lookups.insert(self.current, pending);
+        Order::Wait
+    }
+
+    /// Acts on the result of the current process's lookup.
+    fn resume(&mut self, hold: Hold) -> Option<Order> {
+        let Pending { mut lookup, changes_before, found } = self.lookups.remove(&self.current)?;
+        let question = Arc::clone(&lookup.question);
+        let host = self.store.cache.host.clone();
+        let Hit { used, manifest, part } = match found.blocking_recv().ok()? {
+            Ok(Found::Hit(hit)) => *hit,
+            Ok(Found::Miss(miss)) => {
+                debug!(part = %host.redact(&question.line()), must_run = lookup.must_run, "runs");
+                self.tally.declined.extend(miss.declined.map(|why| (question.line(), why)));
+                self.store.downloads.merge(miss.downloads);
+                self.store.flaky += usize::from(miss.is_flaky);
+                self.start(&question, miss.before);
+                return Some(Order::Run);
+            }
+            Err(why) => {
+                self.store.lose(why);
+                return None;
+            }
+        };
+
+        let mut is_outdated = false;
+        if self.changes != changes_before {
+            self.each_watcher(|watcher| is_outdated |= watcher.has_outdated(&used.inputs));
+        }
+        if is_outdated {
+            lookup.must_run = true;
+            lookup.rejected.push((used.id, Unreplayable::ChangedMeanwhile));
+            return Some(self.look_up(lookup, hold));
+        }
+        match self.replay(&question, &used, &manifest) {
+            Ok(order) => {
+                debug!(part = %host.redact(&question.line()), id = %used.id, "replayed");
+                self.store.used.extend(part.into_iter().chain(manifest.parts));
+                self.tally.cached += 1;
+                let saved = manifest.cost.as_found.saturating_sub(lookup.started.elapsed());
+                *self.tally.saved.get_or_insert_default() += saved;
+                Some(order)
+            }
+            Err(reason) => {
+                lookup.rejected.push((used.id, reason));
+                Some(self.look_up(lookup, hold))
             }
         }
-        debug!(part = %host.redact(&question.line()), must_run, "runs");
-        self.tally.declined.extend(cache.declined.clone().map(|why| (question.line(), why)));
-        self.store.call(cache.find_all_states())?;
-        self.store.downloads.merge(std::mem::take(&mut cache.downloads));
-        self.store.flaky += usize::from(cache.is_flaky());
-        self.start(&question, cache.suspend());
-        Some(Order::Run)
     }
 
     /// Whether the current process belongs to a part that was refuted. A replay might hide why.
@@ -258,7 +293,6 @@ impl<'a, 'w> Parts<'a, 'w> {
         let (origins, mark) = (Arc::clone(&self.origins), self.writes.mark());
         let mut running = Running::new(Arc::clone(question), origins, before, mark);
         if !question.is_implicit() {
-            self.store.wait_for_all_but(0);
             running.parts_before = self.store.used.len();
             running.flaky_before = self.store.flaky;
         }
@@ -280,10 +314,10 @@ impl<'a, 'w> Parts<'a, 'w> {
     fn replay(
         &mut self,
         question: &Question,
-        kind: PartKind,
         used: &Used,
         manifest: &Manifest,
     ) -> Result<Order, Unreplayable> {
+        let kind = question.part_kind().unwrap_or_default();
         let unwritable = |error: std::io::Error| Unreplayable::Unwritable(error.to_string());
         let plan = manifest.plan_with(question, &self.origins)?;
         let last_run: Vec<_> = manifest.last_run_files(question).map(|(path, _)| path).collect();
@@ -311,12 +345,13 @@ impl<'a, 'w> Parts<'a, 'w> {
         if running.question().is_implicit() {
             return Vec::new();
         }
-        self.store.wait_for_all_but(0);
+        // This waits only if one of them was killed while it was being recorded.
+        self.store.collect(|outer| outer.contains(&self.current));
         self.store.used[running.parts_before..].to_vec()
     }
 
     /// Records the part of the current process, if it can be replayed.
-    fn end(&mut self, end: End) {
+    fn end(&mut self, end: End, hold: Hold) {
         let Some(mut running) = self.running.remove(&self.current) else { return };
         let share = self.shares.end(self.current, now());
         // The observer does not follow signals to a stand-in.
@@ -348,6 +383,8 @@ impl<'a, 'w> Parts<'a, 'w> {
         let read = if is_compared { running.with(|it| it.inputs_seen()) } else { None };
         let has_flaky_part = !question.is_implicit() && self.store.flaky > running.flaky_before;
         let unfit = Unrecordable::of_comparable(has_crashed, has_flaky_part);
+        let outer = self.processes[self.current].parts.iter().map(|(part, _)| *part);
+        let outer = outer.filter(|part| *part != self.current).collect();
         let (reason, inputs) = match running.finish(end, share, self.writes, inner) {
             Ok(answer) if is_unwanted => {
                 (Unrecordable::NoPart(NoPart::Failed), Some(answer.inputs))
@@ -356,20 +393,20 @@ impl<'a, 'w> Parts<'a, 'w> {
                 let kind = question.part_kind().unwrap_or_default();
                 let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());
                 self.each_watcher(|watcher| watcher.adopt_conditions(kind, inputs()));
-                return self.store.record(question, running.before, Answer { unfit, ..answer });
+                let ending = Ending::Answered(Box::new(Answer { unfit, ..answer }));
+                return self.store.record(question, running.before, ending, outer, hold);
             }
             Err(reason) => (reason, None),
         };
-        match read {
-            Some(read) if code == Some(0) => self.store.note_pass(&question, running.before, read),
+        self.store.decline(question.line(), reason.clone());
+        let ending = match read {
+            Some(read) if code == Some(0) => Ending::Passed(read),
             // A signal counts too, since a script may have ended a test that hung.
             Some(read) => {
-                let failure =
-                    Unrecorded { status: code.unwrap_or(1), reason: &reason, inputs, read };
-                self.store.note_failure(&question, running.before, failure);
+                Ending::Failed(Failure { status: code.unwrap_or(1), reason, inputs, read })
             }
-            None => {}
-        }
-        self.store.decline(question.line(), reason);
+            None => return,
+        };
+        self.store.record(question, running.before, ending, outer, hold);
     }
 }

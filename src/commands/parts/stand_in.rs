@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
-use super::message::{Begin, End, Message, Order, Terms};
+use super::message::{Begin, Chunks, End, Message, Order, Terms};
 use crate::commands::key::identity::Identity;
 use crate::commands::key::question::Streams;
 use crate::commands::reasons::unrecordable::MAX_OUTPUT_BYTES;
@@ -35,47 +35,63 @@ pub(crate) fn stand_in(
         cwd: cwd.clone(),
         has_empty_stdin: streams.has_empty_stdin,
     };
-    let ask = |message| observe::ask_observer(&command, postcard::to_stdvec(&message).ok()?);
     let identity = Identity::current();
     let is_leader = observe::leads_process_group();
     let descriptors = observe::low_descriptors(&env);
     let begin = Begin { program, argv, env, cwd, streams, identity, descriptors, is_leader, terms };
-    Some(match postcard::from_bytes(&ask(Message::Begin(begin))?).ok()? {
-        Order::Fail(reason) => Err(io::Error::other(format!("cannot write its files: {reason}"))),
-        Order::Print(chunks) => {
-            match chunks.iter().try_for_each(|(to, bytes)| observe::write_output(*to, bytes)) {
-                Ok(()) => Ok(ExitStatus::default()),
-                // That would have ended the program.
-                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-                    Ok(ExitStatus::from_raw(libc::SIGPIPE))
-                }
-                Err(error) => Err(cannot_print(&error)),
+    let mut message = Message::Begin(begin);
+    loop {
+        match postcard::from_bytes(&ask(&command, &message)?).ok()? {
+            Order::Wait => message = Message::Resume,
+            Order::Run => return run(&command),
+            Order::Print(chunks) => return Some(print(&chunks)),
+            Order::Fail(reason) => {
+                return Some(Err(io::Error::other(format!("cannot write its files: {reason}"))));
             }
         }
-        Order::Run => {
-            let mut recorder = Recorder { end: End::default(), len: 0 };
-            recorder.end.output = Some(Vec::new());
-            let ended = match observe::stand_in_for(&command, &mut recorder) {
-                Ok(ended) => ended,
-                // Only errors of the system come before the program has started.
-                Err(error) => return error.raw_os_error().is_none().then_some(Err(error)),
-            };
-            let crash = crate::commands::crash_status(ended.status);
-            ask(Message::End(End {
-                code: ended.status.code().or(crash),
-                has_crashed: crash.is_some(),
-                left_running: ended.left_running,
-                ..recorder.end
-            }));
-            match ended.output_error {
-                // The program wrote to a pipe of ours, and could not see the error.
-                Some(error) if ended.status.success() && error != io::ErrorKind::BrokenPipe => {
-                    Err(cannot_print(&error.into()))
-                }
-                _ => Ok(ended.status),
-            }
+    }
+}
+
+fn ask(command: &Command, message: &Message) -> Option<Vec<u8>> {
+    observe::ask_observer(command, postcard::to_stdvec(message).ok()?)
+}
+
+fn run(command: &Command) -> Option<io::Result<ExitStatus>> {
+    let mut recorder = Recorder { end: End::default(), len: 0 };
+    recorder.end.output = Some(Vec::new());
+    let ended = match observe::stand_in_for(command, &mut recorder) {
+        Ok(ended) => ended,
+        // Only errors of the system come before the program has started.
+        Err(error) => return error.raw_os_error().is_none().then_some(Err(error)),
+    };
+    let crash = crate::commands::crash_status(ended.status);
+    ask(
+        command,
+        &Message::End(End {
+            code: ended.status.code().or(crash),
+            has_crashed: crash.is_some(),
+            left_running: ended.left_running,
+            ..recorder.end
+        }),
+    );
+    Some(match ended.output_error {
+        // The program wrote to a pipe of ours, and could not see the error.
+        Some(error) if ended.status.success() && error != io::ErrorKind::BrokenPipe => {
+            Err(cannot_print(&error.into()))
         }
+        _ => Ok(ended.status),
     })
+}
+
+fn print(chunks: &Chunks) -> io::Result<ExitStatus> {
+    match chunks.iter().try_for_each(|(to, bytes)| observe::write_output(*to, bytes)) {
+        Ok(()) => Ok(ExitStatus::default()),
+        // That would have ended the program.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+            Ok(ExitStatus::from_raw(libc::SIGPIPE))
+        }
+        Err(error) => Err(cannot_print(&error)),
+    }
 }
 
 fn cannot_print(error: &io::Error) -> io::Error {

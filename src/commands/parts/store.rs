@@ -1,15 +1,12 @@
-//! Looks parts up and records them, on behalf of the thread that observes the command.
-//!
-//! A lookup blocks that thread, and so all processes that name a path. Nothing in the command can
-//! thus change an input between the lookup and the replay. Recording happens in the background.
+//! Records the ends of parts in the background, and collects what has come of that.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::client::Host;
@@ -22,10 +19,11 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
 use crate::error::EvalError;
 use crate::memo::refuted::UsedPart;
+use crate::observe::Hold;
 
 /// After a call that takes longer, the rest of the command has no parts.
 const NODE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Limit on the answers that wait in memory to be recorded.
+/// With more answers waiting in memory, a part exits only when its own is recorded.
 const MAX_PENDING: usize = 8;
 
 /// The node of a command's parts, and how they use it.
@@ -39,20 +37,35 @@ pub(crate) struct PartCache {
     pub(crate) verified_percent: f64,
 }
 
+/// How a part has ended.
+pub(super) enum Ending {
+    Answered(Box<Answer>),
+    /// It has no answer. What it was seen to read is kept for comparing with later failures.
+    Passed(Inputs),
+    Failed(Failure),
+}
+
 /// The failure of a part that has no answer.
-pub(super) struct Unrecorded<'a> {
+pub(super) struct Failure {
     pub(super) status: i32,
-    pub(super) reason: &'a Unrecordable,
+    pub(super) reason: Unrecordable,
     /// All its inputs, if they are known.
     pub(super) inputs: Option<Inputs>,
     /// The files that it was seen to read.
     pub(super) read: Inputs,
 }
 
-type Commit = JoinHandle<Committed>;
+struct Commit {
+    question: Arc<Question>,
+    /// The numbers of the parts around it.
+    outer: Vec<usize>,
+    result: oneshot::Receiver<Result<Committed, Unrecordable>>,
+}
 
+#[derive(Default)]
 struct Committed {
     not_kept: Option<Unrecordable>,
+    is_flaky: bool,
     part: Option<UsedPart>,
     differing_files: BTreeSet<PathBuf>,
 }
@@ -63,7 +76,7 @@ pub(super) struct Store {
     runtime: Handle,
     /// How the node has failed. From then on there are no parts.
     pub(super) lost: Option<Unrecordable>,
-    pending: VecDeque<(Arc<Question>, Commit)>,
+    pending: Vec<Commit>,
     /// The parts that were replayed or committed.
     pub(super) used: Vec<UsedPart>,
     /// How often a part was found to be flaky.
@@ -83,26 +96,12 @@ impl Store {
             downloads: Downloads::default(),
             runtime: Handle::current(),
             lost: None,
-            pending: VecDeque::new(),
+            pending: Vec::new(),
             used,
             flaky: 0,
             uncached,
             differing_files: BTreeSet::new(),
         }
-    }
-
-    /// Waits for a call of the node. `None` if it fails.
-    pub(super) fn call<T>(
-        &mut self,
-        call: impl Future<Output = Result<T, EvalError>>,
-    ) -> Option<T> {
-        let result = self.runtime.block_on(async { timeout(NODE_TIMEOUT, call).await });
-        match result {
-            Ok(Ok(value)) => return Some(value),
-            Ok(Err(error)) => self.lose(error.into()),
-            Err(_) => self.lose(Unrecordable::silent_node()),
-        }
-        None
     }
 
     /// Notes why the part with this command line is not recorded.
@@ -112,90 +111,102 @@ impl Store {
         self.uncached.push((line, why));
     }
 
-    fn lose(&mut self, why: Unrecordable) {
+    pub(super) fn lose(&mut self, why: Unrecordable) {
         tracing::debug!(%why, "the rest of the command has no parts");
         self.lost.get_or_insert(why);
     }
 
-    /// Begins to record an answer.
-    pub(super) fn record(&mut self, question: Arc<Question>, before: Before, answer: Answer) {
-        self.wait_for_all_but(MAX_PENDING - 1);
-        if self.lost.is_some() {
+    /// Begins to record the end of a part within the `outer` ones.
+    pub(super) fn record(
+        &mut self,
+        question: Arc<Question>,
+        before: Before,
+        ending: Ending,
+        outer: Vec<usize>,
+        stand_in: Hold,
+    ) {
+        // A failure is signed even on a full disk.
+        if self.lost.is_some() && matches!(ending, Ending::Answered(_)) {
             return;
         }
-        let (host, runtime, own) =
-            (self.cache.host.clone(), self.runtime.clone(), question.clone());
+        // What follows a failure must know of it, and a nested run must know its own parts.
+        let may_exit = matches!(&ending, Ending::Answered(answer) if answer.reply.status.is_ok())
+            && question.is_implicit()
+            && outer.is_empty()
+            && self.pending.len() < MAX_PENDING;
+        let stand_in = (!may_exit).then_some(stand_in);
+
+        let (sender, result) = oneshot::channel();
+        self.pending.push(Commit { question: Arc::clone(&question), outer, result });
+        let host = self.cache.host.clone();
         let downloads = self.downloads.clone();
         let is_verifying = self.cache.is_fresh || self.cache.verified_percent > 0.0;
-        let commit = async move || {
-            let mut cache = Cache::new(&host, &own);
+        let task = async move || {
+            let mut cache = Cache::new(&host, &question);
             cache.resume(before);
             cache.is_verifying = is_verifying;
             cache.downloads = downloads;
-            let kept = timeout(NODE_TIMEOUT, Box::pin(cache.commit(answer))).await;
-            let not_kept = kept.map_or_else(|_| Some(Unrecordable::silent_node()), Result::err);
-            Committed { not_kept, part: cache.part, differing_files: cache.differing_files }
+            let _ = sender.send(in_time(Box::pin(commit(cache, ending))).await);
+            drop(stand_in);
         };
-        self.pending
-            .push_back((question, self.runtime.spawn_blocking(move || runtime.block_on(commit()))));
+        self.runtime.spawn_blocking(move || Handle::current().block_on(task()));
     }
 
-    /// Notes a part that has passed without an answer, for comparing with its later failures.
-    pub(super) fn note_pass(&mut self, question: &Question, before: Before, mut read: Inputs) {
-        failures::remove_secrets(&mut read, question);
-        let host = self.cache.host.clone();
-        let list = self.call(Box::pin(async {
-            let (list, stored) = failures::store_list(&host, &read).await;
-            stored.map(|()| list)
-        }));
-        self.used.push(before.into_unrecorded_pass(list));
+    /// Takes the results that have come. Also waits for those whose outer parts are `awaited`.
+    pub(super) fn collect(&mut self, awaited: impl Fn(&[usize]) -> bool) {
+        let is_due = |it: &mut Commit| !it.result.is_empty() || awaited(&it.outer);
+        let due: Vec<_> = self.pending.extract_if(.., is_due).collect();
+        for Commit { question, result, .. } in due {
+            let result =
+                result.blocking_recv().unwrap_or_else(|_| Err(Unrecordable::silent_node()));
+            let Committed { not_kept, is_flaky, part, differing_files } = result
+                .unwrap_or_else(|why| Committed { not_kept: Some(why), ..Committed::default() });
+            self.used.extend(part);
+            self.differing_files.extend(differing_files);
+            self.flaky += usize::from(is_flaky);
+            let Some(reason) = not_kept else { continue };
+            if matches!(reason, Unrecordable::Node(_)) {
+                self.lose(reason.clone());
+            }
+            self.decline(question.line(), reason);
+        }
     }
+}
 
-    /// Refutes the answers of a part that has failed, and has no answer of its own.
-    pub(super) fn note_failure(
-        &mut self,
-        question: &Question,
-        before: Before,
-        failure: Unrecorded<'_>,
-    ) {
-        let Unrecorded { status, reason, inputs, read } = failure;
-        let host = self.cache.host.clone();
-        let mut cache = Cache::new(&host, question);
-        cache.resume(before);
-        cache.downloads = self.downloads.clone();
-        let is_flaky = self.call(Box::pin(async {
+async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalError> {
+    let mut done = Committed::default();
+    match ending {
+        Ending::Answered(answer) => {
+            done.not_kept = Box::pin(cache.commit(*answer)).await.err();
+            done.is_flaky = done.not_kept == Some(Unrecordable::Flaky);
+            done.part = cache.part;
+            done.differing_files = cache.differing_files;
+        }
+        Ending::Passed(mut read) => {
+            failures::remove_secrets(&mut read, cache.question);
+            let (list, stored) = failures::store_list(cache.host, &read).await;
+            done.part = Some(cache.suspend().into_unrecorded_pass(stored.is_ok().then_some(list)));
+            done.not_kept = stored.err().map(Into::into);
+        }
+        Ending::Failed(Failure { status, reason, inputs, read }) => {
             match &inputs {
                 Some(inputs) => cache.announce_failure(inputs.clone()).await,
                 // A script may have ended a test that hung.
-                None if reason.is_due_to_caller() && *reason != Unrecordable::Signal => {}
-                None => cache.announce_unrecorded_failure(read, reason).await,
+                None if reason.is_due_to_caller() && reason != Unrecordable::Signal => {}
+                None => cache.announce_unrecorded_failure(read, &reason).await,
             }
-            cache.note_unrecorded(status, reason, inputs.as_ref()).await
-        }));
-        self.flaky += usize::from(is_flaky == Some(true));
-        if !question.is_compiler() && self.lost.is_none() {
-            let part = self.call(cache.as_failed_part());
-            self.used.extend(part);
+            done.is_flaky = cache.note_unrecorded(status, &reason, inputs.as_ref()).await?;
+            if !cache.question.is_compiler() {
+                done.part = Some(cache.as_failed_part().await?);
+            }
         }
     }
+    Ok(done)
+}
 
-    /// Waits until no more than `count` answers are still being recorded.
-    pub(super) fn wait_for_all_but(&mut self, count: usize) {
-        let excess = self.pending.len().saturating_sub(count);
-        for (question, commit) in self.pending.drain(..excess).collect::<Vec<_>>() {
-            match self.runtime.block_on(commit) {
-                Ok(Committed { not_kept, part, differing_files }) => {
-                    self.used.extend(part);
-                    self.differing_files.extend(differing_files);
-                    let Some(reason) = not_kept else { continue };
-                    if matches!(reason, Unrecordable::Node(_)) {
-                        self.lose(reason.clone());
-                    }
-                    self.flaky += usize::from(reason == Unrecordable::Flaky);
-                    self.decline(question.line(), reason);
-                }
-                Err(error) => self.lose(Unrecordable::Node(error.to_string())),
-            }
-        }
-    }
+/// Limits how long a call of the node may take.
+pub(super) async fn in_time<T>(
+    call: impl Future<Output = Result<T, EvalError>>,
+) -> Result<T, Unrecordable> {
+    Ok(timeout(NODE_TIMEOUT, call).await.map_err(|_| Unrecordable::silent_node())??)
 }

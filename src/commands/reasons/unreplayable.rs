@@ -23,6 +23,8 @@ pub(crate) enum Unreplayable {
     MayHaveFailed,
     #[error("one of its parts has failed since it passed")]
     FailedPart,
+    #[error("the command around it changed one of its inputs during the lookup")]
+    ChangedMeanwhile,
     #[error("its answer is older than the refutations that this node keeps")]
     BeyondHorizon,
     /// The file is neither as the command found it, nor generated. Or its directory is gone.

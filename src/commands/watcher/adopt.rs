@@ -27,6 +27,20 @@ pub(crate) struct OfTools {
 }
 
 impl<'a> Watcher<'a> {
+    /// Whether the command has changed one of a part's inputs since they were fingerprinted. What
+    /// others have changed is left to [`Self::adopt`].
+    pub(in crate::commands) fn has_outdated(&self, inputs: &Inputs) -> bool {
+        let dirs = &self.question.dirs;
+        let may_be_changed = |input: &Input| match input.kind {
+            Kind::Variable | Kind::Machine => false,
+            Kind::State | Kind::Existence if self.is_tracking() => {
+                self.is_own_change(&dirs.path(&input.name))
+            }
+            _ => true,
+        };
+        inputs.iter().any(|(input, seen)| may_be_changed(input) && input.fingerprint(dirs) != *seen)
+    }
+
     /// Takes the inputs that events would have shown.
     pub(in crate::commands) fn adopt(&mut self, inputs: &Inputs) {
         for (input, fingerprint) in inputs {

@@ -3,23 +3,26 @@
 //! The stand-in writes its message into a file in memory, and makes an intercepted call that names
 //! that file. The observer replaces the content with its reply. This needs no socket, which a
 //! sandbox may forbid, and it tells the observer which process is asking.
+//!
+//! Before it acts on a reply, the stand-in waits for a lock on the file; see [`Hold`]. Unlike a
+//! suspended call, that wait ends with a signal, or with the death of the observer.
 
 use std::fs::File;
 use std::io::{Read, Seek};
 use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::os::unix::fs::FileExt;
 
-use rustix::fs::{Access, AtFlags, CWD, MemfdFlags, accessat, memfd_create};
+use rustix::fs::{Access, AtFlags, CWD, FlockOperation, MemfdFlags, accessat, flock, memfd_create};
 use serde::{Deserialize, Serialize};
 
 use super::calls::int_arg;
 use super::inherited::{self, InheritedFiles};
 use super::sys::Notification;
-use crate::observe::{Command, EventSink};
+use crate::observe::{Command, EventSink, Hold};
 
 /// The mode of the `faccessat` that announces a message. The kernel rejects it. Another value is
 /// needed whenever messages change, since a nested evalmesh may be of another version.
-const BELL: u16 = 0x6d02;
+const BELL: u16 = 0x6d03;
 
 #[derive(Serialize, Deserialize)]
 enum Content {
@@ -40,7 +43,10 @@ pub(in crate::observe) fn ask(command: &Command, message: Vec<u8>) -> Option<Vec
     write(&file, &content)?;
     ring(file.as_fd());
     match read(&mut file)? {
-        Content::Reply(reply) => Some(reply),
+        Content::Reply(reply) => {
+            let _ = rustix::io::retry_on_intr(|| flock(&file, FlockOperation::LockShared));
+            Some(reply)
+        }
         Content::Message(..) => None,
     }
 }
@@ -69,7 +75,10 @@ pub(super) fn serve(
         if fd == 0 { inherited.is_stdin(name) } else { inherited.descriptor(fd) == Some(name) }
     };
     let unwatched = descriptors.iter().filter(|(fd, name)| !is_watched(*fd, name));
-    let reply = sink.on_message(&message, &unwatched.map(|(fd, _)| *fd).collect::<Vec<_>>())?;
+    let unwatched: Vec<_> = unwatched.map(|(fd, _)| *fd).collect();
+    flock(&file, FlockOperation::NonBlockingLockExclusive).ok()?;
+    let hold = Hold { _locked_mailbox: file.try_clone().ok()? };
+    let reply = sink.on_message(&message, &unwatched, hold)?;
     write(&file, &Content::Reply(reply))
 }
 

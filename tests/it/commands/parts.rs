@@ -238,3 +238,23 @@ fn parts_run_when_the_node_has_died() {
     let script = format!("part 'echo 1'; kill -9 {}; part 'echo 2'; part 'exit 3'", node.trim());
     assert_eq!(project.nesting(&[], &script, IsNotKept, 3).out, "1\n2\n");
 }
+
+#[test]
+fn other_jobs_go_on_during_a_lookup_and_may_outdate_its_answer() {
+    let project = Project::new();
+    project.write("a", "old");
+    let job = "\"$EVALMESH\" run cat a &";
+    project.nesting(&[], &format!("{job} wait"), Runs, 0);
+    let node = text(&project.read("data/lock"));
+    // The lookup ends, and `a` is written, before the part can ask for the result.
+    let script = |content| {
+        format!(
+            "node={node}\n kill -STOP $node; {job} sleep 1; kill -STOP $!; kill -CONT $node; sleep 1
+            printf {content} > a; kill -CONT $!; wait"
+        )
+    };
+    for (content, parts) in [("old", (0, 1)), ("new", (1, 0))] {
+        let run = project.nesting(&[], &script(content), IsNotKept, 0);
+        assert_eq!((&*run.out, run.parts), (content, parts), "{}", run.told);
+    }
+}
