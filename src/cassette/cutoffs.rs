@@ -36,7 +36,7 @@ impl Group<'_> {
         Some(Self::Replaced(trace.call()?, trace.inputs_digest()?))
     }
 
-    fn id(self) -> ContentId {
+    pub(super) fn id(self) -> ContentId {
         let (prefix, encoded) = match self {
             Self::Forgotten(call, inputs) => {
                 (prefix_of(call), postcard::to_stdvec(&("forgotten", inputs)))
@@ -84,7 +84,7 @@ impl Cassette {
     pub(super) fn is_cut_off(&self, record: &Record) -> bool {
         self.cutoffs(record.trace.as_ref()).iter().any(|Cutoff { retraction, is_replacement }| {
             let covers_others = if *is_replacement {
-                self.follows(&self.inner.retractions.read(), retraction, record.label())
+                self.replaces(&self.inner.retractions.read(), retraction, record)
             } else {
                 retraction.by == self.inner.ledger.node()
             };

@@ -27,7 +27,7 @@ impl Cassette {
     /// Replaces the members in [`Self::trust`]. `now` is in microseconds since 1970.
     pub(crate) fn set_members(&self, members: Arc<Members>, now: u64) {
         let Some(trust) = self.trust() else { return };
-        if members.own_label(trust.me) != trust.members.own_label(trust.me) {
+        if members.own_tenure(trust.me) != trust.members.own_tenure(trust.me) {
             self.inner.labelled_at.store(now, Ordering::SeqCst);
         }
         self.set_trust(trust.with_members(members, now));
@@ -54,7 +54,7 @@ impl Cassette {
 
     /// [`Record::host`] for an evaluation of this node that ended at this time.
     pub(crate) fn labelled_host(&self, facts: &Facts, ended_at: u64) -> SmolStr {
-        let label = self.own_label();
+        let label = self.trust().and_then(|trust| trust.members.own_tenure(trust.me));
         let labelled_for = ended_at.saturating_sub(self.inner.labelled_at.load(Ordering::SeqCst));
         // One that began before the node had its label may have used any member's answers.
         let is_covered = facts.duration <= Duration::from_micros(labelled_for);

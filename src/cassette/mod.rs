@@ -52,6 +52,7 @@ mod signed_retractions;
 mod stats;
 #[cfg(test)]
 mod tests;
+pub(crate) mod used_answers;
 mod writer;
 
 // `recorder` imports these from here, so that a test can substitute simulated ones.

@@ -40,7 +40,8 @@ impl Cassette {
         set.of_question(record.request).any(|it| {
             let is_named = it.concerns(record.producer) && it.answer == record.answer();
             record.observed_at <= it.until
-                && (is_named || self.outdates(&set, it, &record.class, record.label()))
+                && (is_named
+                    || (record.class == Class::Observed && self.replaces(&set, it, record)))
         })
     }
 
@@ -56,12 +57,33 @@ impl Cassette {
         *class == Class::Observed && self.follows(set, retraction, label)
     }
 
+    /// [`Self::follows`] for a record. If the node's setting excludes that, only callers with an
+    /// `accept` of their own use it, and they may accept the signer too.
+    pub(super) fn replaces(&self, set: &RetractionSet, new: &Retraction, record: &Record) -> bool {
+        let me = self.inner.ledger.node();
+        let is_excluded = record.producer != me
+            && self.inner.accept.get().is_some_and(|it| !record.is_accepted(me, it));
+        self.follows(set, new, record.label())
+            || (is_excluded && self.counts_for(set, new, record.label(), &Accept::Members))
+    }
+
     /// Whether the signer's new answer takes the place of a record with this label here.
     pub(super) fn follows(
         &self,
         set: &RetractionSet,
         retraction: &Retraction,
         label: Option<Label>,
+    ) -> bool {
+        self.counts_for(set, retraction, label, self.inner.accept.get().unwrap_or(&Accept::Members))
+    }
+
+    /// The same for a caller with this `accept`.
+    pub(super) fn counts_for(
+        &self,
+        set: &RetractionSet,
+        retraction: &Retraction,
+        label: Option<Label>,
+        accept: &Accept,
     ) -> bool {
         if retraction.of_anybody && label.is_some() {
             return true;
@@ -72,7 +94,7 @@ impl Cassette {
         if !label.is_none_or(has_label) {
             return false;
         }
-        let Some(Accept::Only(ids)) = self.inner.accept.get() else { return true };
+        let Accept::Only(ids) = accept else { return true };
         retraction.by == self.inner.ledger.node()
             || ids.contains(&retraction.by)
             || ids.iter().copied().filter_map(Label::of_id).any(has_label)
@@ -85,17 +107,6 @@ impl Cassette {
         let label = self.trust()?.members.label(me)?;
         let plain = Refutation::new(me, Subject::of_signer(me), Finding::Labelled, until);
         Some(plain.with_details(Some(label), me, "").sign(signer))
-    }
-
-    /// Whether a retraction that counts here names this answer. It needs no record, and ignores
-    /// times, so it is for answers that no two runs share.
-    pub(crate) fn is_retracted_by_name(&self, id: ContentId, answer: Digest) -> bool {
-        if self.is_retracted(id, answer) {
-            return true;
-        }
-        let set = self.inner.retractions.read();
-        let mut naming = set.of_question(id).filter(|it| it.answer == answer);
-        naming.any(|it| it.of_anybody || self.follows(&set, it, self.own_label()))
     }
 
     /// The earliest time of an observation that is not replaced for a caller with this `accept`.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::key::input::Inputs;
 use super::key::question::Question;
+use super::lookup::nested::SharingSign;
 use super::parts::{PartCache, Parts, Tally};
 use super::progress::Progress;
 use super::reasons::unrecordable::Unrecordable;
@@ -43,24 +44,25 @@ pub(super) fn execute(
 ) -> io::Result<Execution> {
     // Declared inputs are fingerprinted before the run, so that a change during it is detected.
     let declared = question.declared_inputs().map(|globs| declared::inputs(question, globs));
+    let mut command = question.command();
+    let sharing = declared.as_ref().map(|_| SharingSign::offer(&mut command));
     let (origins, mut parts) = (Arc::new(history.origins()), Tally::default());
     let writes = Writes::default();
     let mut watcher = Watcher::new(question, &origins, progress);
     watcher.announce_to(&writes);
     let (started, timer) = (now(), question.timeout.map(Timer::start));
     let ended = if let Some(embedding) = &question.embedding {
-        let (ended, output) =
-            observe::capture(&question.command(), &embedding.is_cancelled, &mut watcher)?;
+        let (ended, output) = observe::capture(&command, &embedding.is_cancelled, &mut watcher)?;
         embedding.output.get_or_init(|| output);
         ended
     } else if let Some(cache) = part_cache {
         let mut sink =
             Parts::new(question, &mut watcher, Arc::clone(&origins), history, &writes, cache);
-        let ended = observe::run(&question.command(), &mut sink);
+        let ended = observe::run(&command, &mut sink);
         parts = sink.finish();
         ended?
     } else {
-        observe::run(&question.command(), &mut watcher)?
+        observe::run(&command, &mut watcher)?
     };
     let (timed_out, run) = (timer.is_some_and(Timer::stop), started..now());
     let took = run.end.duration_since(started).unwrap_or_default();
@@ -80,7 +82,11 @@ pub(super) fn execute(
             (Some(code), None) => Ok(code),
         };
         let observed = match declared {
-            Some(inputs) => inputs.and_then(|inputs| declared::verify(question, inputs)),
+            Some(inputs) => inputs.and_then(|inputs| {
+                let mut observed = declared::verify(question, inputs)?;
+                observed.inputs.extend(sharing.and_then(|it| it.marker(question)));
+                Ok(observed)
+            }),
             None if !ended.is_observed => {
                 Err(observe::obstacle().map_or(Unrecordable::NotObserved, Unrecordable::Obstacle))
             }

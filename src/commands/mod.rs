@@ -373,7 +373,24 @@ pub(crate) async fn forget(
     question: &Question,
 ) -> Result<Forgotten, EvalError> {
     History::open(data_dir, &question.dirs.workspace).forget_runs(question.key());
-    Box::pin(Cache::new(host, question).forget()).await
+    let mut all = Vec::new();
+    let mut flaky = None;
+    for question in [question, &question.as_nested()] {
+        match Box::pin(Cache::new(host, question).forget()).await? {
+            Forgotten::Answers(ids) => all.extend(ids),
+            refutation @ Forgotten::Refutation { .. } => flaky = flaky.or(Some(refutation)),
+        }
+    }
+    Ok(flaky.unwrap_or(Forgotten::Answers(all)))
+}
+
+/// The name under which the commands in `dir` record a path as an input.
+pub(crate) fn input_name(dir: &Path, path: &Path) -> Option<String> {
+    let dir = dir.canonicalize().ok()?;
+    let dirs = crate::memo::state::BaseDirs::new(Project::find(&dir).ok()?.0);
+    let path = dir.join(path);
+    let in_real_dir = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    String::from_utf8(dirs.portable_name(&in_real_dir().unwrap_or(path))).ok()
 }
 
 /// The hash for [`TurnOptions::project_files`].

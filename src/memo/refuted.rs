@@ -17,7 +17,7 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Finding, ListHash, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::{CLOCK_MARGIN_MICROS, Disagreement, FailedRun, Statements};
-use crate::node::trust::Producer;
+use crate::node::trust::{PartAnswer, Producer};
 use crate::record::Record;
 use crate::request::{Class, Code, Engine, Program, Request, Terms};
 
@@ -101,8 +101,8 @@ impl Start {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsedPart {
     pub(crate) has_passed: bool,
-    /// The id and the digest. `None` if it has failed, or cannot be cached on its own.
-    pub(crate) answer: Option<(ContentId, Digest)>,
+    /// `None` if it has failed, or cannot be cached on its own.
+    pub(crate) answer: Option<PartAnswer>,
     /// What it has read, if it has passed without an answer.
     pub(crate) list: Option<ListHash>,
     pub(crate) is_compiler: bool,
@@ -142,7 +142,10 @@ impl Host {
         if answers.is_empty() {
             return Ok(false);
         }
-        Ok(self.call_if_known(calls::any_retracted(answers)).await?.unwrap_or(false))
+        Ok(self
+            .call_if_known(calls::any_retracted(answers, self.accepted()))
+            .await?
+            .unwrap_or(false))
     }
 
     /// Who has made the answer that a lookup gives.

@@ -239,6 +239,33 @@ impl Node {
         .await
     }
 
+    /// Withdraws all observations of these questions so far, for those who accept this node. They
+    /// belong together, so the dates of the ones that it holds stand for those of the others.
+    pub(super) async fn replace(&self, ids: Vec<ContentId>) -> Result<(), EvalError> {
+        let (cassette, wanted) = (self.cassette().clone(), ids.clone());
+        let find = move || {
+            let mut held = Vec::new();
+            for id in wanted {
+                held.extend(cassette.records_of(id).map_err(ledger_error)?);
+            }
+            held.retain(|it| {
+                !cassette.is_retracted(it.request, it.answer()) && !cassette.is_withdrawn(it)
+            });
+            Ok(held)
+        };
+        let held = self.run_blocking(find).await?;
+        if !self.is_in_fleet() || held.iter().any(Record::stays_local) {
+            return self.retract_all(held.iter().map(answer_key).collect(), false).await.map(drop);
+        }
+        let until = held.iter().map(|it| it.observed_at).fold(self.unix_micros(), u64::max);
+        self.issue_retractions(move |node| {
+            let signer = &node.inner.identity;
+            let sign = |id| Retraction::sign(signer, (id, Retraction::NO_ANSWER), until, false);
+            Ok(ids.into_iter().map(sign).collect())
+        })
+        .await
+    }
+
     /// Like [`Self::forget`], for a value that is routinely replaced by a newer one. Only connected
     /// peers are told, so that the fleet need not store the retraction for ever.
     #[cfg(feature = "build-cache")]

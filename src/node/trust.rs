@@ -9,6 +9,7 @@ use super::records::ledger_error;
 use super::{FleetError, Node};
 use crate::cassette::Lookup;
 use crate::cassette::refutations::{Disagreement, Findings, Refutations, Statements};
+pub(crate) use crate::cassette::used_answers::PartAnswer;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{ListHash, Refutation, Subject, Topic};
@@ -45,7 +46,11 @@ pub(crate) enum TrustCall {
     /// The labels that the caller accepts, and that no member has.
     UnknownLabels(Option<Accept>),
     /// Whether one of these answers is retracted. This node need not hold them.
-    AnyRetracted(Vec<(ContentId, Digest)>),
+    AnyRetracted(Vec<PartAnswer>, Option<Accept>),
+    /// See [`Node::replace`].
+    Replace(Vec<ContentId>),
+    /// The node's own `accept`.
+    Setting,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +67,7 @@ pub(crate) enum TrustResponse {
     Statements(Statements),
     UnknownLabels(Vec<Label>),
     AnyRetracted(bool),
+    Setting(Accept),
 }
 
 /// Who has made a record, and under which label.
@@ -96,11 +102,14 @@ impl Node {
             TrustCall::UnknownLabels(accept) => {
                 TrustResponse::UnknownLabels(self.unknown_labels(&or_default(accept)))
             }
-            TrustCall::AnyRetracted(answers) => {
-                let is_named = move |(id, answer)| node.cassette().is_retracted_by_name(id, answer);
-                let any = self.run_blocking(move || Ok(answers.into_iter().any(is_named)));
+            TrustCall::AnyRetracted(answers, accept) => {
+                let accept = or_default(accept);
+                let is_gone = move |part| node.cassette().is_part_retracted(&part, &accept);
+                let any = self.run_blocking(move || Ok(answers.into_iter().any(is_gone)));
                 TrustResponse::AnyRetracted(any.await?)
             }
+            TrustCall::Replace(ids) => self.replace(ids).await.map(|()| TrustResponse::Signed)?,
+            TrustCall::Setting => TrustResponse::Setting(self.inner.accept.clone()),
             TrustCall::Reported => TrustResponse::Disagreements(self.disagreements().await?),
             TrustCall::Refute(findings) => {
                 let topics = findings.subjects.iter().map(|(it, _)| it.topic()).collect();

@@ -445,6 +445,11 @@ pub(crate) fn become_stand_in() {
     system::become_stand_in();
 }
 
+/// Undoes [`become_stand_in`].
+pub(crate) fn resign_as_stand_in() {
+    system::resign();
+}
+
 /// Keeps a stand-in within [`ask_observer`] until it is dropped. Other processes go on meanwhile.
 pub(crate) struct Hold {
     _locked_mailbox: std::fs::File,

@@ -142,6 +142,8 @@ pub(super) fn stand_in_for(command: &Command, sink: &mut dyn EventSink) -> io::R
 /// No process is observed here.
 pub(super) fn become_stand_in() {}
 
+pub(super) fn resign() {}
+
 pub(super) fn ask(_: &Command, _: Vec<u8>) -> Option<Vec<u8>> {
     None
 }

@@ -29,7 +29,7 @@ use crate::error::LimitHit;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_OUTPUT_FILES, MAX_RECORD};
 use crate::reply::{BlobRef, Facts, OutputFile, Payload, Reply, Status, answer_digest};
-use crate::request::{Accept, Class, Label, Name, RelPath, Request};
+use crate::request::{Accept, Class, Label, Name, RelPath, Request, Tenure};
 
 /// The version byte of the canonical bytes.
 const RECORD_V1: u8 = 1;
@@ -228,14 +228,21 @@ impl Record {
 
     /// The label under which its producer says that it was made. `Trust` checks that claim.
     pub(crate) fn label(&self) -> Option<Label> {
-        self.host.split_once(Label::PREFIX)?.1.parse().ok()
+        self.tenure().map(|it| it.label)
+    }
+
+    pub(crate) fn tenure(&self) -> Option<Tenure> {
+        let (label, term) = self.host.split_once(Label::PREFIX)?.1.split_once('#')?;
+        Some(Tenure { label: label.parse().ok()?, term: u32::from_str_radix(term, 16).ok()? })
     }
 
     /// The value of [`Self::host`] with this label, in place of any that it has.
-    pub(crate) fn host_with_label(host: &SmolStr, label: Option<Label>) -> SmolStr {
+    pub(crate) fn host_with_label(host: &SmolStr, label: Option<Tenure>) -> SmolStr {
         let plain = host.split_once(Label::PREFIX).map_or(&**host, |(plain, _)| plain.trim_end());
         match label {
-            Some(label) => format!("{plain} {}{label}", Label::PREFIX).trim_start().into(),
+            Some(Tenure { label, term }) => {
+                format!("{plain} {}{label}#{term:x}", Label::PREFIX).trim_start().into()
+            }
             None => plain.into(),
         }
     }

@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::label::Label;
+pub(crate) use self::label::{Label, Tenure};
 pub(crate) use self::options::Terms;
 pub use self::options::{Accept, AnswerFrom, Options};
 pub use self::text::{Name, RelPath};

@@ -9,6 +9,8 @@ use super::refuted;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, note, print_text, runtime};
 use crate::client::Host;
+#[cfg(unix)]
+use crate::commands::input_name;
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::membership::Role;
@@ -59,22 +61,43 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
             node.close().await;
             return refuted::report(is_cleared);
         }
-        let outcome = retract(&node, what, args.id.filter(|_| !args.only_dependants)).await;
+        let earlier = retract_for_commands(&node, args, &what).await?;
+        let outcome =
+            retract(&node, what, earlier, args.id.filter(|_| !args.only_dependants)).await;
         node.close().await;
         outcome.map(|()| exit::OK)
     })
 }
 
+/// Commands name a path relative to their project or the home directory, unlike tools.
+async fn retract_for_commands(
+    node: &Host,
+    args: &Args,
+    for_tools: &Forget,
+) -> Result<Vec<ContentId>, EvalError> {
+    #[cfg(not(unix))]
+    let input_name = |_, _| None;
+    let what = args.path.as_ref().and_then(|path| input_name(&args.dir, path)).map(Forget::Read);
+    match what {
+        Some(what) if what != *for_tools => node.forget(what).await,
+        _ => Ok(Vec::new()),
+    }
+}
+
 /// Retracts answers and says so. The answers to `question` are fetched if only peers have them.
-async fn retract(node: &Host, what: Forget, question: Option<ContentId>) -> Result<(), Failure> {
-    let mut retracted = Vec::new();
+async fn retract(
+    node: &Host,
+    what: Forget,
+    mut retracted: Vec<ContentId>,
+    question: Option<ContentId>,
+) -> Result<(), Failure> {
     let mut was_found = false;
     for _ in 0..MAX_ROUNDS {
         let is_held = match question {
             Some(id) => hold(node, id).await?,
             None => false,
         };
-        if !is_held && !retracted.is_empty() {
+        if question.is_some() && !is_held && !retracted.is_empty() {
             break;
         }
         let ids = node.forget(what.clone()).await?;

@@ -26,7 +26,7 @@ use self::text::{one_line, summary};
 use self::unobserved::Unobserved;
 use super::answers::forget::{is_member_away, note_reach};
 use super::map_job::{JobArgs, Skipped};
-use super::names::{Names, Whose, warn_of_unknown_labels};
+use super::names::{Names, Whose, for_commands, warn_of_unknown_labels};
 use super::node_args::NodeArgs;
 use super::{Failure, exit, logging, note, print_text, runtime};
 use crate::commands;
@@ -92,10 +92,16 @@ impl Options {
     }
 
     /// The `Host` that looks up and records answers through a node.
-    fn host(&self, node: &Host, accept: Option<Accept>, data_dir: &Path) -> Result<Host, Failure> {
+    async fn host(
+        &self,
+        node: &Host,
+        accept: Option<Accept>,
+        data_dir: &Path,
+    ) -> Result<Host, Failure> {
         let accept = Whose::or_variable(accept)?;
         let host = node.max_age(self.max_age.unwrap_or(DEFAULT_MAX_AGE));
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
+        let host = for_commands(host, data_dir).await;
         Ok(if self.local { host.scope(local_scope(data_dir)?) } else { host })
     }
 
@@ -167,7 +173,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     }
     let question = parse_question(argv)?;
     if is_nested && let Some(question) = &question {
-        let _ = fs::File::open(commands::nested::marker(question.key_of_failures()));
+        commands::nested::mark_plain(question);
     }
     let withheld = question.as_ref().map(Question::withheld_variables).unwrap_or_default();
     // Which tools it starts is not known then.
@@ -194,6 +200,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         return uncached(Unobserved::FileSizeLimit, false);
     }
     question.timeout = timeout;
+    question.is_fresh = invocation.policy == Policy::WriteOnly;
     question.compares_files = options.verify.is_some();
     if let Some(&JobArgs { project_files, may_put_off, .. }) = job {
         question.turns = TurnOptions { project_files, may_put_off };
@@ -212,7 +219,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             Err(error) => return uncached(error.into(), is_news(&data_dir, UNREACHABLE_MARKER)),
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
-        let host = options.host(&host, invocation.accept, &data_dir)?;
+        let host = options.host(&host, invocation.accept, &data_dir).await?;
         if job.is_none() && (is_verbose || options.explain || host.accepted().is_some()) {
             warn_of_unknown_labels(&host).await;
         }
@@ -436,7 +443,7 @@ fn try_to_observe_build(
     let outcome = runtime()?.block_on(async {
         let mut parts = None;
         if !options.no_parts {
-            match node.connect().await.and_then(|it| options.host(&it, None, &data_dir)) {
+            match async { options.host(&node.connect().await?, None, &data_dir).await }.await {
                 Ok(host) => parts = options.part_cache(&host, &data_dir, Policy::Normal),
                 Err(error) => tracing::debug!(%error, "the build has no parts"),
             }

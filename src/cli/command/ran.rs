@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::text::age_and_node;
 use super::{DEFAULT_MAX_AGE, local_scope, parse_question};
-use crate::cli::names::{Names, Whose, warn_of_unknown_labels};
+use crate::cli::names::{Names, Whose, for_commands, warn_of_unknown_labels};
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, print_text, printable, runtime};
 use crate::commands::explain;
@@ -56,6 +56,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         let host = args.node.connect().await?.max_age(args.max_age.unwrap_or(DEFAULT_MAX_AGE));
         let accept = Whose::or_variable(Whose::resolve(args.accept.as_ref(), &args.node.data)?)?;
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
+        let host = for_commands(host, &args.node.data.resolve()?).await;
         warn_of_unknown_labels(&host).await;
         // `run --local` stores verdicts in a namespace (scope) that only this machine can compute.
         let host = if args.local { host.scope(local_scope(&data_dir)?) } else { host };

@@ -26,7 +26,7 @@ pub(super) fn run_nested(
 ) -> Option<Result<u8, Failure>> {
     let Invocation { argv, accept, options, node, .. } = invocation;
     if options.local {
-        let _ = std::fs::File::open(commands::nested::LOCAL_MARKER);
+        commands::nested::mark_local();
     }
     if invocation.has_own_terms() {
         return None;

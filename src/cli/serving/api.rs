@@ -45,7 +45,11 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
             return serve_for_owner(&directory).await;
         }
         if !args.off {
-            return print(&door::open(&args.node).await?, args.format);
+            let address = door::open(&args.node).await?;
+            if let Ok(node) = args.node.connect().await {
+                crate::cli::names::check_accept(&node, &directory).await?;
+            }
+            return print(&address, args.format);
         }
         door::close(&directory).await.map_err(|error| {
             let message = format!("cannot close the API of {}: {error}", directory.display());

@@ -200,7 +200,9 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
         // All processes of the command record, or all replay.
         host_for_tape(tape).await?.for_one_run()
     } else {
-        args.node.open_for_tools().await?
+        let node = args.node.open_for_tools().await?;
+        crate::cli::names::check_accept(&node, &args.node.data.resolve()?).await?;
+        node
     };
     let setup = setup.with_tape_of(&host).await?;
     let (address, listener) = door::temporary().await?;

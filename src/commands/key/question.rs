@@ -69,6 +69,8 @@ pub(crate) struct Question {
     pub(crate) turns: TurnOptions,
     /// Whether the caller wants to know which files differ from those of the cached answer.
     pub(crate) compares_files: bool,
+    /// Whether a pass replaces the cached answers, as with `--fresh`.
+    pub(crate) is_fresh: bool,
     /// `None` if the command has the standard streams and signals of this process.
     pub(crate) embedding: Option<Embedding>,
     /// Set if it runs within another command.
@@ -151,6 +153,7 @@ impl Question {
             timeout: None,
             turns: TurnOptions::default(),
             compares_files: false,
+            is_fresh: false,
             embedding,
             part: None,
         }))
@@ -217,9 +220,17 @@ impl Question {
             timeout,
             turns: TurnOptions::default(),
             compares_files: self.compares_files,
+            is_fresh: self.is_fresh,
             embedding,
             part: Some(part),
         }
+    }
+
+    /// The same command as a nested run within its project.
+    pub(crate) fn as_nested(&self) -> Self {
+        let line = (self.program.clone(), self.argv.clone());
+        let (rule, identity) = (PartRule::default(), Identity::current());
+        self.of_part(rule, line, self.env.clone(), self.cwd.clone(), self.streams, identity)
     }
 
     /// The [`Self::key_of_failures`] that a nested run has on its own, if `cwd` belongs to another

@@ -36,7 +36,7 @@ use crate::memo::lists::Lists;
 use crate::memo::refuted::{Refuted, Start, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
-use crate::node::control::calls;
+use crate::node::trust::PartAnswer;
 use crate::record::{Evaluated, Record, Root, RootKind, Trace};
 use crate::reply::{Reply, Status};
 
@@ -315,14 +315,11 @@ impl<'a> Cache<'a> {
             (Ok(()) | Err(Unrecordable::FirstFailure), Some(reason)) => return Err(reason),
             (admitted, _) => admitted?,
         }
-        let entry = self.entry(ANSWER_KIND, state)?;
-        entry.put(self.traced(reply.clone(), &all_inputs)).await?;
-        self.answer = Some((entry.id, Origin::Computed));
+        let entry = self.put_answer(state, self.traced(reply.clone(), &all_inputs)).await?;
         let list = (state.scope, list);
         if self.question.is_compiler() {
             return Ok(list);
         }
-        self.withdraw_replaced(entry.id).await?;
         let mut verdict = entry::encode(&Verdict::new(self.question, &reply, entry.id, doubt));
         // A record has a label only if the node had it when the run began.
         verdict.facts.duration = took;
@@ -346,13 +343,21 @@ impl<'a> Cache<'a> {
         Ok(list)
     }
 
-    /// After `--fresh`, keeps the earlier answers from returning when this node's membership ends.
-    /// `--verify` only confirms them.
-    async fn withdraw_replaced(&self, id: ContentId) -> Result<(), EvalError> {
-        if self.is_verifying && !self.question.compares_files {
-            self.host.call_if_known(calls::withdraw_expired(id)).await?;
+    /// Records an answer that was admitted.
+    async fn put_answer(
+        &mut self,
+        state: State,
+        answer: Evaluated,
+    ) -> Result<Entry<'a>, EvalError> {
+        let has_passed = answer.reply.status.is_ok();
+        Box::pin(self.replace_earlier(Some(state))).await?;
+        let entry = self.entry(ANSWER_KIND, state)?;
+        entry.put(answer).await?;
+        self.answer = Some((entry.id, Origin::Computed));
+        if let Some(part) = self.part.as_mut().filter(|_| has_passed) {
+            part.answer = self.host.record_of(entry.id).await?.as_ref().and_then(PartAnswer::of);
         }
-        Ok(())
+        Ok(entry)
     }
 
     /// Fetches the record of the newest answer, if that is on another node.

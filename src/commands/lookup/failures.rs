@@ -193,7 +193,7 @@ impl<'a> Comparison<'a> {
         let Some(newest) = newest.filter(|_| part.has_passed) else { return Ok(false) };
         // The workspace may lack what the command had built for the part, or have another version.
         let read = match (part.answer, part.list) {
-            (Some((id, _)), _) => self.fetch(id, Box::pin(recorded_inputs(host, id))).await?,
+            (Some(it), _) => self.fetch(it.id, Box::pin(recorded_inputs(host, it.id))).await?,
             (None, Some(list)) => self.fetch_list(host, list, true).await?,
             (None, None) => None,
         };

@@ -214,6 +214,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         let mut question =
             self.question.of_part(rule, (program, argv), env, cwd, streams, identity);
         question.variables.add_descriptors(&descriptors);
+        question.is_fresh |= terms.is_fresh;
         let question = Arc::new(question);
         let is_repeated =
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));

@@ -178,6 +178,11 @@ impl Config {
         config
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn accept(&self) -> &crate::request::Accept {
+        &self.values.accept
+    }
+
     /// The path of the file, which need not exist.
     pub(crate) fn path(&self) -> PathBuf {
         self.directory.join(FILE)

@@ -31,7 +31,7 @@ use crate::node::fleet::machines::Machine;
 use crate::node::forget::CallResults;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{Items, StreamCall, StreamResponse};
-use crate::node::trust::{OwnLabels, Producer, TrustCall, TrustResponse};
+use crate::node::trust::{OwnLabels, PartAnswer, Producer, TrustCall, TrustResponse};
 use crate::node::{Copies, Forget};
 use crate::placement::{Offer, Place, Report};
 use crate::record::{Evaluated, Record};
@@ -238,8 +238,16 @@ pub(crate) fn accepts(producers: BTreeSet<Producer>, accept: Option<Accept>) -> 
     trust!(TrustCall::Accepts(producers, accept), TrustResponse::Accepts(accepts) => accepts)
 }
 
-pub(crate) fn any_retracted(answers: Vec<(ContentId, Digest)>) -> Typed<bool> {
-    trust!(TrustCall::AnyRetracted(answers), TrustResponse::AnyRetracted(any) => any)
+pub(crate) fn replace(ids: Vec<ContentId>) -> Typed<()> {
+    trust!(TrustCall::Replace(ids), TrustResponse::Signed => ())
+}
+
+pub(crate) fn accept_setting() -> Typed<Accept> {
+    trust!(TrustCall::Setting, TrustResponse::Setting(accept) => accept)
+}
+
+pub(crate) fn any_retracted(answers: Vec<PartAnswer>, accept: Option<Accept>) -> Typed<bool> {
+    trust!(TrustCall::AnyRetracted(answers, accept), TrustResponse::AnyRetracted(any) => any)
 }
 
 pub(crate) fn usable_labels() -> Typed<Vec<Option<Label>>> {

@@ -19,6 +19,7 @@ use std::convert::Infallible;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
@@ -113,19 +114,21 @@ pub(crate) struct FleetFile {
     path: Option<PathBuf>,
     /// `None` while the node is in no fleet.
     fleet: Mutex<Option<Fleet>>,
+    /// Whether the last [`Self::update`] has failed, as on a full disk.
+    pub(crate) is_behind: AtomicBool,
 }
 
 impl FleetFile {
     pub(crate) fn open(data_dir: Option<&Path>) -> Result<Self, FleetFileError> {
         let path = data_dir.map(|directory| directory.join(FILE));
         let fleet = path.as_deref().map(load).transpose()?.flatten();
-        Ok(Self { path, fleet: Mutex::new(fleet) })
+        Ok(Self { path, fleet: Mutex::new(fleet), is_behind: false.into() })
     }
 
     /// Without a file.
     #[cfg(feature = "sim")]
     pub(crate) fn in_memory(fleet: Fleet) -> Self {
-        Self { path: None, fleet: Mutex::new(Some(fleet)) }
+        Self { path: None, fleet: Mutex::new(Some(fleet)), is_behind: false.into() }
     }
 
     /// What is known of the fleet. Waits while the file is written.
@@ -163,8 +166,12 @@ impl FleetFile {
             }
             Ok::<_, Infallible>(())
         };
+        let was_behind = self.is_behind.swap(false, Ordering::SeqCst);
         if let Err(error) = self.change(copy_membership) {
-            warn!(%error, "the members of the fleet cannot be recorded");
+            self.is_behind.store(true, Ordering::SeqCst);
+            if !was_behind {
+                warn!(%error, "the members of the fleet cannot be recorded");
+            }
         }
     }
 

@@ -9,10 +9,12 @@
 
 use std::fs::File;
 use std::io::{Read, Seek};
-use std::os::fd::{AsFd, BorrowedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::fs::FileExt;
 
-use rustix::fs::{Access, AtFlags, CWD, FlockOperation, MemfdFlags, accessat, flock, memfd_create};
+use rustix::fs::{
+    ABS, Access, AtFlags, CWD, FlockOperation, MemfdFlags, accessat, flock, memfd_create,
+};
 use serde::{Deserialize, Serialize};
 
 use super::calls::int_arg;
@@ -34,6 +36,15 @@ enum Content {
 /// See [`crate::observe::become_stand_in`].
 pub(in crate::observe) fn become_stand_in() {
     ring(CWD);
+}
+
+/// See [`crate::observe::resign_as_stand_in`].
+pub(in crate::observe) fn resign() {
+    ring(ABS);
+}
+
+pub(super) fn is_resignation(call: &Notification) -> bool {
+    is_bell(call) && int_arg(call.args[0]) == ABS.as_raw_fd()
 }
 
 /// See [`crate::observe::ask_observer`].

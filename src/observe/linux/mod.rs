@@ -52,7 +52,7 @@ pub(super) use self::embedded::capture;
 use self::filter::Filter;
 use self::inherited::{InheritedFiles, InputPosition};
 pub(super) use self::inherited::{is_empty_input, low_descriptors};
-pub(super) use self::mailbox::{ask, become_stand_in};
+pub(super) use self::mailbox::{ask, become_stand_in, resign};
 use self::observer::Observer;
 pub(super) use self::obstacles::obstacle;
 use self::output::{Captured, Outputs, Streams};

@@ -62,6 +62,10 @@ impl Members {
     pub(crate) fn demote(&self, founder: &dyn Signer, node: NodeId) -> Vec<Grant> {
         let mut grants = self.adopt(founder, node, &[Kind::Banned, Kind::Readmitted]);
         grants.push(self.sign(founder, node, Some(Role::Member)));
+        // The labels that it gave end, which must still be known when their members have gone.
+        let guests = self.label_grants().filter(|it| it.by == node).take(MAX_ADOPTED);
+        let notes = guests.map(|it| Note::new(Kind::Dropped, 0, it.node));
+        grants.extend(notes.map(|note| self.sign_note(founder, note, FINAL)));
         grants
     }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{ForgedGrant, Grant, Members, Role};
 use crate::id::{Digest, NodeId};
 use crate::identity::{Signature, Signer, Verifier};
-use crate::request::{Accept, Label};
+use crate::request::{Accept, Label, Tenure};
 
 /// The most members with a label. Their grants fit into one frame.
 pub(crate) const MAX_LABELLED: usize = 7000;
@@ -24,19 +24,21 @@ const CONTEXT: &[u8] = b"evalmesh 2026-12-29 label v1\0";
 /// An administrator's signed statement that a member has a label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LabelGrant {
-    by: NodeId,
+    pub(super) by: NodeId,
     pub(crate) node: NodeId,
     label: Label,
     /// The version of the signer's [`Grant`] for the node.
     grant_version: u32,
     /// A node has one label: that with the highest number.
     number: u32,
+    /// See [`Tenure::term`].
+    term: u32,
     signature: Signature,
 }
 
 impl LabelGrant {
     fn signed_bytes(&self, founder: NodeId) -> Vec<u8> {
-        let numbers = [self.grant_version, self.number].map(u32::to_le_bytes);
+        let numbers = [self.grant_version, self.number, self.term].map(u32::to_le_bytes);
         let ids = [founder, self.by, self.node].map(|id| *id.as_bytes());
         [CONTEXT, ids.as_flattened(), self.label.as_bytes(), numbers.as_flattened()].concat()
     }
@@ -50,6 +52,16 @@ impl Members {
     /// The label of a member, if it has one that is in force.
     pub(crate) fn label(&self, node: NodeId) -> Option<Label> {
         self.labels.get(&node).filter(|grant| self.is_in_force(grant)).map(|grant| grant.label)
+    }
+
+    /// The same with its term.
+    pub(crate) fn tenure(&self, node: NodeId) -> Option<Tenure> {
+        self.label(node).and(self.own_tenure(node))
+    }
+
+    /// [`Self::own_label`] with its term.
+    pub(crate) fn own_tenure(&self, me: NodeId) -> Option<Tenure> {
+        self.labels.get(&me).map(|grant| Tenure { label: grant.label, term: grant.term })
     }
 
     /// The label that restricts the node `me`, whether it is in force or not.
@@ -95,12 +107,22 @@ impl Members {
         grant: &Grant,
         label: Label,
     ) -> LabelGrant {
+        let number = self.labels.get(&grant.node).map_or(0, |known| known.number.saturating_add(1));
+        let term = match self.tenure(grant.node) {
+            Some(renewed) if renewed.label == label => renewed.term,
+            _ => {
+                let start = postcard::to_stdvec(&(self.founder, grant, number));
+                let hash = Digest::of(&start.expect("plain values encode into memory"));
+                u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
+            }
+        };
         let unsigned = LabelGrant {
             by: signer.node(),
             node: grant.node,
             label,
             grant_version: grant.version,
-            number: self.labels.get(&grant.node).map_or(0, |known| known.number.saturating_add(1)),
+            number,
+            term,
             signature: Signature::from_bytes([0; 64]),
         };
         LabelGrant { signature: signer.sign(&unsigned.signed_bytes(self.founder)), ..unsigned }

@@ -44,7 +44,8 @@ pub(super) enum Kind {
     Used = 5,
     /// The signer's short-lived grants and notes of use that end by `Grant::version` are void.
     Horizon = 6,
-    /// The node has gone with a member that the signer expelled. Any member may invite it again.
+    /// The node has gone with a member that the signer expelled, or has lost its label with the
+    /// rank of its inviter. Any member may invite it again.
     Dropped = 7,
 }
 

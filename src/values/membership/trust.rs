@@ -74,9 +74,11 @@ impl Trust {
     /// Whether the record's label is that of its producer, and of this node if it has one.
     fn has_fitting_label(&self, record: &Record) -> bool {
         let label = record.label();
-        let is_genuine = label.is_none()
-            || record.producer == self.me
-            || self.members.label(record.producer) == label;
+        let is_genuine = if record.producer == self.me {
+            self.members.own_tenure(self.me).is_none_or(|own| record.tenure() == Some(own))
+        } else {
+            label.is_none() || self.members.tenure(record.producer) == record.tenure()
+        };
         is_genuine && self.members.own_label(self.me).is_none_or(|own| label == Some(own))
     }
 }

@@ -20,6 +20,14 @@ pub(crate) struct Label([u8; MAX_LEN]);
 #[error("a label has 1 to {MAX_LEN} lower-case letters, digits, `-`, `_` or `.`")]
 pub(crate) struct InvalidLabel;
 
+/// A label as one node holds it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Tenure {
+    pub(crate) label: Label,
+    /// Names an unbroken time with the label in one fleet. A renewal keeps it.
+    pub(crate) term: u32,
+}
+
 impl Label {
     /// What precedes a label in `accept`, and in a record.
     pub(crate) const PREFIX: &str = "label:";

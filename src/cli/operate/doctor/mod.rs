@@ -95,6 +95,9 @@ async fn examine(directory: &Path) -> Findings {
         machine::check_gpus(&mut findings, config, running.as_ref().map(|it| &it.node)).await;
     }
     if let Some(running) = &running {
+        if let Err(stale) = crate::cli::names::check_accept(&running.node, directory).await {
+            findings.warn("accept", stale.to_string(), crate::cli::names::RESTART);
+        }
         trust::check(&mut findings, &running.node, &Names::saved(directory)).await;
     }
     for problem in summary.iter().flat_map(|summary| &summary.problems) {

@@ -20,7 +20,10 @@ struct Written {
 impl Outputs {
     /// Fails if an earlier job has written other bytes to one of these files.
     pub(super) fn check(&self, directory: &Path, files: &[&OutputFile]) -> Result<(), Failure> {
-        // Nothing has been written to a directory that does not exist.
+        // Through `..`, a new directory can lead to an old one. Writing reports any error.
+        if !files.is_empty() {
+            let _ = std::fs::create_dir_all(directory);
+        }
         let Ok(canonical) = directory.canonicalize() else { return Ok(()) };
         for file in files {
             let name = file.path.as_str();

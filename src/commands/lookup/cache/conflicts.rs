@@ -4,6 +4,8 @@
 //! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
 //! and the fleet is told. The passes that a failure does not see are left to `lookup/failures`.
 
+use std::collections::BTreeSet;
+
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
@@ -21,7 +23,7 @@ use crate::memo::refuted::{self, Start, UsedPart};
 use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::{Findings, OPEN_FOR};
-use crate::node::trust::Producer;
+use crate::node::trust::{PartAnswer, Producer};
 use crate::record::{Evaluated, Record, Trace};
 use crate::reply::{Reply, Status};
 use crate::request::Terms;
@@ -101,11 +103,9 @@ impl Cache<'_> {
         replayed: Option<&Record>,
     ) -> Result<UsedPart, EvalError> {
         let subject = Subject::in_state(self.topic()?, state.digest);
-        let digest = replayed.map_or_else(|| reply.answer(), Record::answer);
-        let answer = reply.status.is_ok().then_some((self.entry(ANSWER_KIND, state)?.id, digest));
         Ok(UsedPart {
             has_passed: reply.status.is_ok(),
-            answer,
+            answer: replayed.filter(|_| reply.status.is_ok()).and_then(PartAnswer::of),
             list: None,
             is_compiler: self.question.is_compiler(),
             subject: Some(subject),
@@ -278,7 +278,35 @@ impl Cache<'_> {
         if code != 0 && !self.is_flaky() {
             self.outdate_opposites(&states, &reply).await?;
         }
+        if code == 0 {
+            self.replace_earlier(None).await?;
+        }
         Ok(false)
+    }
+
+    /// After a pass with `--fresh`, withdraws the earlier answers for these inputs, so that they do
+    /// not return if the new one is not cached, or ends with this node's membership. `own` is the
+    /// state of the new one, which is yet to be recorded.
+    pub(super) async fn replace_earlier(&self, own: Option<State>) -> Result<(), EvalError> {
+        let is_refresh = self.is_verifying && self.question.embedding.is_some();
+        if !(self.question.is_fresh || is_refresh) || self.question.is_compiler() {
+            return Ok(());
+        }
+        let mut ids = BTreeSet::new();
+        for FoundVerdict { state, id, .. } in self.verdicts_in(&self.states).await? {
+            // Its date shows how far the clock of its producer is ahead.
+            self.host.fetch_record(id).await?;
+            ids.extend([id, self.entry(ANSWER_KIND, state)?.id]);
+        }
+        // Its holder may be away. The ids of a scope must not leave the machine.
+        if let Some(state) = own.filter(|_| self.host.scope_of_questions().is_none()) {
+            ids.insert(self.entry(ANSWER_KIND, state)?.id);
+        }
+        self.host
+            .call_if_known(calls::replace(Vec::from_iter(ids)))
+            .await
+            .map(drop)
+            .map_err(Into::into)
     }
 
     /// Lets the states of the lookup and these parts be cached again, as far as this node may.

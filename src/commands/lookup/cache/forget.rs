@@ -4,7 +4,7 @@
 //! may be away. So a cutoff names the command and its inputs; see `cassette::cutoffs`. The answers
 //! that can be found are also retracted by name, for older nodes and for the commands around them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::Forgotten;
@@ -18,6 +18,7 @@ use crate::node::control::calls;
 use crate::node::forget::CallResults;
 use crate::node::{Forget, Selection};
 use crate::record::Trace;
+use crate::request::{Accept, Terms};
 
 impl Cache<'_> {
     /// See [`crate::commands::forget`].
@@ -33,13 +34,23 @@ impl Cache<'_> {
             return Ok(Forgotten::Answers(Vec::new()));
         }
 
-        let parts = self.parts().await?;
-        let answers: BTreeSet<_> = parts.iter().filter_map(|part| part.answer).collect();
-        for (id, _) in answers {
-            self.forget_part(id).await?;
+        let call = ContentId::from_bytes(*self.key(Scope::Shared).as_bytes());
+        let mut parts = self.parts(call, &digests).await?;
+        // The cutoff also covers the answers that the caller does not accept.
+        let anybody = self.host.accept(Accept::Members);
+        let mut of_anybody = Cache::new(&anybody, self.question);
+        of_anybody.begin(None).await?;
+        of_anybody.find_all_states().await?;
+        parts.extend(of_anybody.parts(call, &digests).await?);
+        let of_parts: BTreeMap<_, _> =
+            parts.iter().filter_map(|part| part.answer).map(|it| (it.id, it)).collect();
+        for part in of_parts.into_values() {
+            // A hit of the whole has not fetched it. Its holder may be away.
+            self.host.fetch_record(part.id).await?;
+            self.host.forget(Forget::Answer(part.id)).await?;
+            self.cut_off(part.call, [part.inputs].into()).await?;
         }
         let mut answers = self.retract(self.states.iter().copied()).await?;
-        let call = ContentId::from_bytes(*self.key(Scope::Shared).as_bytes());
         answers.extend(self.cut_off(call, digests).await?);
 
         let was_flaky = self.is_flaky();
@@ -48,16 +59,6 @@ impl Cache<'_> {
             return Ok(Forgotten::Refutation { is_cleared: !self.is_flaky() });
         }
         Ok(Forgotten::Answers(answers))
-    }
-
-    async fn forget_part(&self, id: ContentId) -> Result<(), EvalError> {
-        // A hit of the whole has not fetched it.
-        let trace = self.host.fetch_record(id).await?.and_then(|record| record.trace);
-        self.host.forget(Forget::Answer(id)).await?;
-        if let Some((call, inputs)) = trace.and_then(|it| it.call().zip(it.inputs_digest())) {
-            self.cut_off(call, [inputs].into()).await?;
-        }
-        Ok(())
     }
 
     /// Retracts the records of a key that have one of these [`Trace::inputs_digest`]s. Returns the
@@ -102,16 +103,37 @@ impl Cache<'_> {
         Ok(retracted)
     }
 
-    /// The parts of the lookup's answers, on any kind of terminal.
-    async fn parts(&self) -> Result<Vec<UsedPart>, EvalError> {
+    /// The parts of the answers with these inputs: of the last run with any variables, of the last
+    /// with the caller's, and of all that this node holds.
+    async fn parts(
+        &self,
+        call: ContentId,
+        inputs: &BTreeSet<Digest>,
+    ) -> Result<Vec<UsedPart>, EvalError> {
         let mut parts = Vec::new();
+        let mut answers = BTreeSet::new();
         for state in &self.states {
-            let answer = self.entry(ANSWER_KIND, *state)?.get().await?;
-            parts.extend(answer.iter().flat_map(Manifest::parts_of));
-            let verdict = self.verdicts(*state)?[0].get().await?;
-            parts.extend(
-                verdict.iter().filter_map(entry::decode::<Verdict>).flat_map(|it| it.parts),
-            );
+            answers.insert(self.entry(ANSWER_KIND, *state)?.id);
+            for entry in self.verdicts(*state)? {
+                let verdict = entry.get().await?.as_ref().and_then(entry::decode::<Verdict>);
+                if let Some(verdict) = verdict {
+                    parts.extend(verdict.parts);
+                    answers.insert(verdict.output);
+                }
+            }
+        }
+        let is_local = self.host.scope_of_questions().is_some();
+        for record in self.host.select(Selection::Of(call)).await? {
+            let digest = record.trace.as_ref().and_then(Trace::inputs_digest);
+            if record.stays_local() == is_local && digest.is_some_and(|it| inputs.contains(&it)) {
+                answers.insert(record.request);
+            }
+        }
+        for id in answers {
+            // With its record here, it is retracted by name, whatever its date is.
+            self.host.fetch_record(id).await?;
+            let answer = self.host.answer_on_terms(id, self.host.accepted(), Terms::default());
+            parts.extend(answer.await?.iter().flat_map(|it| Manifest::parts_of(&it.reply)));
         }
         Ok(parts)
     }

@@ -91,6 +91,14 @@ impl MachineList {
 }
 
 impl Node {
+    /// Writes what a full disk has refused. Blocks.
+    fn save_refused(&self) -> std::io::Result<()> {
+        if self.inner.fleet.is_behind.load(std::sync::atomic::Ordering::SeqCst) {
+            self.inner.fleet.update(|| self.cassette().trust());
+        }
+        self.cassette().save_retractions()
+    }
+
     /// Loads the list of machines, and starts the task, which ends with the node.
     pub(in crate::node) fn start_upkeep(&self) {
         if self.inner.network.is_none() {
@@ -103,10 +111,8 @@ impl Node {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 let work = async {
-                    let cassette = node.cassette().clone();
-                    if let Err(error) =
-                        node.run_blocking(move || Ok(cassette.save_retractions())).await?
-                    {
+                    let saver = node.clone();
+                    if let Err(error) = node.run_blocking(move || Ok(saver.save_refused())).await? {
                         debug!(%error, "retractions are still not saved");
                     }
                     if !node.machines().await?.is_empty() {

@@ -43,6 +43,7 @@ impl Observer {
                 errno = Some(libc::ENOSYS);
                 Role::Redirected
             }
+            _ if mailbox::is_resignation(notification) => Role::default(),
             role if mailbox::is_bell(notification)
                 && (matches!(role, Role::Redirected | Role::StandIn) || !self.has_sandbox)
                 && redirect::shares_surroundings(pid) =>

@@ -219,3 +219,11 @@ fn an_early_interruption_leaves_the_passes_of_other_versions() {
     assert!(!run.wait_with_output().expect("it ends").status.success());
     assert!(machine.edit("1").is_green(&[]));
 }
+
+#[test]
+fn a_failure_that_uses_an_unknown_descriptor_ends_the_pass() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("true").test(&[]).is_cached());
+    machine.behaves("ls -l /proc/self/fd; exit 1").test(&["--verify", "100"]);
+    assert!(!machine.is_green(&[]));
+}

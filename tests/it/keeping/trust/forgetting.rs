@@ -106,3 +106,77 @@ fn the_variable_for_accept_holds_although_the_node_runs_already() {
     founder.behaves("echo right").wait_for_hit(&TEST, "wrong\n");
     assert_eq!(founder.test_with("EVALMESH_ACCEPT", "own").out, "right\n");
 }
+
+#[test]
+fn forget_retracts_a_part_whose_holder_is_away() {
+    let [founder, desk] = office(["", ""]);
+    assert!(desk.behaves("echo bad").run(&SUITE).is_cached());
+    founder.behaves("echo good").wait_for_hit(&SUITE, "bad\n");
+    desk.stop();
+    assert_eq!(founder.attempt(&["run", "--forget"], &SUITE).code, 0);
+    desk.start(&[&founder]);
+    wait_for("the retraction", || !desk.has_passed(&SUITE));
+    assert_eq!(desk.behaves("echo good").run(&SUITE).out, "good\n");
+}
+
+#[test]
+fn each_way_to_withdraw_a_part_reaches_the_other_commands_around_it() {
+    let [member, _peer] = office(["", ""]);
+    for machine in [Machine::new(""), member] {
+        for (option, line, variable) in [
+            ("--forget", &SUITE, "OTHER"),
+            ("--forget", &TEST, "OTHER"),
+            ("--fresh", &SUITE, "EVALMESH_VERIFY"),
+        ] {
+            machine.behaves("cat source >&2; echo bad").edit(&format!("{option} {line:?}"));
+            assert!(machine.run(&SUITE).is_cached() && machine.run(&OTHER_SUITE).is_cached());
+            machine.behaves("cat source >&2; echo good");
+            let mut command = machine.home.command(&["run", option, line[0], line[1]]);
+            command.env(variable, "5").current_dir(machine.path("project"));
+            assert!(command.output().expect("it runs").status.success());
+            assert_eq!(machine.run(&OTHER_SUITE).out, "good\n", "{option} {line:?}");
+            assert!(machine.run(&OTHER_SUITE).is_hit());
+        }
+    }
+}
+
+#[test]
+fn fresh_withdraws_the_old_answer_even_if_the_new_one_is_not_cached() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("echo old").test(&[]).is_cached());
+    assert!(!machine.behaves("echo new | tee .git/changed").test(&["--fresh"]).is_cached());
+    assert_eq!(machine.test(&[]).out, "new\n");
+}
+
+#[test]
+fn forget_finds_a_path_that_is_named_from_a_subdirectory() {
+    let machine = Machine::new("");
+    fs::create_dir(machine.path("project/sub")).expect("made");
+    assert!(machine.behaves("test ! -e sub/file").test(&[]).is_cached());
+    assert_eq!(machine.attempt(&["forget", "--dir", "sub", "--path", "file"], &[]).code, 0);
+    assert!(!machine.test(&[]).is_hit());
+}
+
+#[test]
+fn a_renewal_keeps_the_answers_of_a_label_and_an_expulsion_ends_them_for_good() {
+    let (founder, runner) = (Machine::new(""), Machine::new("name = 'runner'"));
+    runner.join(&founder, &CI);
+    assert!(runner.behaves("echo old").test(&[]).is_cached());
+    runner.join(&founder, &["--label", "ci", "--member-for", "2d"]);
+    founder.behaves("echo new").wait_for_hit(&TEST, "old\n");
+    assert!(runner.is_green(&[]));
+    founder.ok(&["peers", "expel", "runner"]);
+    runner.join(&founder, &["--label", "ci"]);
+    assert!(!founder.is_green(&[]) && !runner.is_green(&[]));
+}
+
+#[test]
+fn a_node_that_has_started_before_accept_was_narrowed_is_not_believed() {
+    let [founder, desk] = office(["", ""]);
+    assert!(desk.behaves("echo theirs").test(&[]).is_cached());
+    founder.behaves("echo ours").wait_for_hit(&TEST, "theirs\n");
+    fs::write(founder.path("data/config.toml"), "accept = 'own'").expect("written");
+    let ended = founder.test(&[]);
+    assert!(ended.out == "ours\n" && ended.told.contains("evalmesh stop"), "{ended:?}");
+    assert!(founder.attempt(&["api"], &[]).told.contains("the running node has `members`"));
+}

@@ -1,0 +1,56 @@
+//! Decides whether an answer that another one was made from has been retracted since.
+//!
+//! The node need not hold that answer: a hit of a command does not fetch its parts.
+
+#![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes are asked"))]
+
+use serde::{Deserialize, Serialize};
+
+use super::cutoffs::Group;
+use super::reader::Cassette;
+use crate::id::{ContentId, Digest};
+use crate::message::Retraction;
+use crate::record::Record;
+use crate::request::Accept;
+
+/// All by which a retraction can select the answer of a part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PartAnswer {
+    pub(crate) id: ContentId,
+    /// No two runs have the same.
+    pub(crate) digest: Digest,
+    /// These two name its [`Group`].
+    pub(crate) call: ContentId,
+    pub(crate) inputs: Digest,
+    pub(crate) observed_at: u64,
+}
+
+impl PartAnswer {
+    pub(crate) fn of(record: &Record) -> Option<Self> {
+        let trace = record.trace.as_ref()?;
+        Some(Self {
+            id: record.request,
+            digest: record.answer(),
+            call: trace.call()?,
+            inputs: trace.inputs_digest()?,
+            observed_at: record.observed_at,
+        })
+    }
+}
+
+impl Cassette {
+    /// Whether a retraction that counts for a caller has named it, replaced it or cut it off.
+    pub(crate) fn is_part_retracted(&self, part: &PartAnswer, accept: &Accept) -> bool {
+        if self.is_retracted(part.id, part.digest) {
+            return true;
+        }
+        let set = self.inner.retractions.read();
+        let covers = |it: &&Retraction| match it.answer {
+            Retraction::NO_ANSWER => part.observed_at <= it.until,
+            named => named == part.digest,
+        };
+        let cutoffs = set.of_question(Group::Forgotten(part.call, part.inputs).id());
+        let mut covering = set.of_question(part.id).chain(cutoffs).filter(covers);
+        covering.any(|it| it.of_anybody || self.counts_for(&set, it, self.own_label(), accept))
+    }
+}
