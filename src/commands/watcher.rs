@@ -23,12 +23,14 @@ pub(super) mod interference;
 mod last_stat;
 mod leftovers;
 mod locking;
+mod modes;
 pub(super) mod output;
 mod probes;
 mod processes;
 mod reads;
 mod resolve;
 pub(super) mod terminal;
+mod toolchain;
 mod versions;
 mod warnings;
 
@@ -54,6 +56,7 @@ use self::leftovers::Leftovers;
 use self::locking::Locking;
 use self::output::Output;
 use self::processes::{Processes, UnitId, Use};
+use self::toolchain::Toolchain;
 use self::versions::Version;
 use self::warnings::Warnings;
 use super::config::profile::Profile;
@@ -157,6 +160,9 @@ pub(super) struct Watcher<'a> {
     /// See [`repository::shared_dir`].
     shared_git_dir: Option<PathBuf>,
     compilers: Compilers<'a>,
+    toolchain: Toolchain,
+    /// See [`Self::has_only_notices`]. It is set when the output is taken.
+    is_quiet_compiler: bool,
     /// What the outputs of its parts depend on.
     hidden: Hidden,
     /// Whether a compiler or part has run for more than a check.
@@ -194,6 +200,8 @@ struct AccessedPath {
     is_lenient: bool,
     /// Whether all accesses were probes; see [`Watcher::is_probe`].
     is_probed: bool,
+    /// Whether it was read other than as a makefile, so that its comments count.
+    is_data: bool,
 }
 
 /// How much of a path's original state the command has seen, in increasing order.
@@ -239,6 +247,8 @@ struct Derived {
     unit: UnitId,
     /// The jobs that read it.
     readers: Vec<UnitId>,
+    /// Whether a job has asked for its existence or its time.
+    is_examined: bool,
 }
 
 impl EventSink for Watcher<'_> {
@@ -254,6 +264,8 @@ impl EventSink for Watcher<'_> {
             }
         }
         self.track_program(&program);
+        self.note_toolchain(&program);
+        self.track_names_in_git();
     }
 
     fn set_current_process(&mut self, number: usize) {
@@ -432,6 +444,8 @@ impl<'a> Watcher<'a> {
             walked_git_dirs: HashSet::new(),
             shared_git_dir: repository::shared_dir(&question.dirs.workspace),
             compilers: Compilers::default(),
+            toolchain: Toolchain::System,
+            is_quiet_compiler: false,
             hidden: Hidden::default(),
             builds_outside_checks: false,
             executed: FastSet::default(),
@@ -444,9 +458,16 @@ impl<'a> Watcher<'a> {
             kinds: FastMap::default(),
             handled_accesses: FastMap::default(),
         };
-        if let Some(rule) = compiler {
+        watcher.track_start();
+        watcher
+    }
+
+    /// Tracks what has happened before the first event.
+    fn track_start(&mut self) {
+        let question = self.question;
+        if let Some(rule) = self.processes.traits().compiler {
             let args = question.argv.get(1..).unwrap_or_default();
-            watcher.track_compiler(
+            self.track_compiler(
                 rule,
                 args,
                 &question.env,
@@ -454,9 +475,8 @@ impl<'a> Watcher<'a> {
             );
         }
         // The `PATH` was searched on the command's behalf.
-        question.path_misses.iter().for_each(|path| watcher.on_access(path, Access::Stat));
-        watcher.on_access(&question.program, Access::Execute);
-        watcher
+        question.path_misses.iter().for_each(|path| self.on_access(path, Access::Stat));
+        self.on_access(&question.program, Access::Execute);
     }
 
     pub(super) fn announce_to(&mut self, writes: &'a Writes) {

@@ -55,7 +55,7 @@ class Twins:
             "TREE": str(self.root),
             "EVALMESH": setting.evalmesh,
             # Part of every key, so that a trial plays alone as it does among others.
-            "TRIAL": self.top.name,
+            "LC_TRIAL": self.top.name,
         }
         self.folder = self.root
         self.log = [f"# TREE is a new folder in {self.top.parent}; HOME and TMPDIR are in it"]

@@ -4,6 +4,7 @@
 mod changes;
 mod checkouts;
 mod descriptors;
+mod equivalents;
 mod explanations;
 mod origins;
 mod parts;
@@ -118,6 +119,15 @@ impl Project {
         let output = output.expect("it runs");
         assert!(output.status.success(), "{line}: {output:?}");
     }
+}
+
+/// Whether a tool that few tests need is installed.
+fn has_tool(name: &str) -> bool {
+    let is_found = crate::support::command(name).arg("-h").output().is_ok();
+    if !is_found {
+        crate::support::skip(name);
+    }
+    is_found
 }
 
 /// Runs `evalmesh run --verbose`, checks what it did, and returns what the command printed.

@@ -2,6 +2,7 @@
 //! `evalmesh.toml`.
 
 pub(super) mod aliases;
+mod mode;
 pub(super) mod part;
 pub(super) mod patterns;
 pub(super) mod profile;

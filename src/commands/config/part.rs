@@ -37,6 +37,8 @@ pub(crate) struct PartRule {
     /// Words in a compiler's arguments or sources with which it always runs.
     pub(crate) clock_words: Vec<String>,
     pub(crate) hidden_paths: HiddenPaths,
+    /// Without it, a compiler depends on all variables and on its terminal.
+    pub(crate) reads: Option<Reads>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -87,6 +89,20 @@ pub(crate) struct HiddenPaths {
     pub(crate) plain_in: Vec<String>,
 }
 
+/// What a compiler takes from its surroundings. Its terminal only lays out its messages.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Reads {
+    /// Names of the program, and arguments, with which that is not known.
+    pub(crate) unless: Vec<String>,
+    /// The variables that it reads, as the system installs it. Without any, all.
+    pub(crate) variables: Vec<String>,
+    /// Options that tell it about the terminal.
+    pub(crate) layout_options: Vec<String>,
+    /// The lines of its output that are the same on any terminal.
+    pub(crate) notices: Vec<String>,
+}
+
 /// What a question that is a part has in addition.
 #[derive(Debug)]
 pub(crate) struct Part {
@@ -95,6 +111,9 @@ pub(crate) struct Part {
     pub(crate) searched_dirs: Vec<PathBuf>,
     /// The key of its failures outside any command, if it is a nested run in another project.
     pub(crate) key_in_own_project: Option<crate::id::Digest>,
+    /// What [`Reads`] keeps out of its key: the names and fingerprints of the inputs that take its
+    /// place if a run turns out to depend on it.
+    pub(crate) unkeyed: Vec<(&'static str, crate::id::Digest)>,
 }
 
 impl PartRule {
@@ -136,11 +155,14 @@ impl PartRule {
 }
 
 impl Part {
-    pub(crate) fn new(rule: PartRule, argv: &[String], cwd: &Path) -> Self {
+    pub(crate) fn new(mut rule: PartRule, argv: &[String], cwd: &Path) -> Self {
+        let is_compiler = rule.kind == PartKind::Compiler;
+        rule.reads
+            .take_if(|it| !is_compiler || argv.iter().any(|arg| any_matches(&it.unless, arg)));
         let options =
             |arg| rule.search_options.iter().filter_map(move |it| str::strip_prefix(arg, it));
         let dirs = argv.iter().map(String::as_str).flat_map(options);
         let searched_dirs = dirs.filter_map(|dir| cwd.join(dir).canonicalize().ok()).collect();
-        Self { rule, searched_dirs, key_in_own_project: None }
+        Self { rule, searched_dirs, key_in_own_project: None, unkeyed: Vec::new() }
     }
 }

@@ -85,6 +85,8 @@ pub(crate) struct Profile {
     /// Folders of installed packages, which are not the project's own files.
     pub(crate) installed: Vec<String>,
     pub(crate) caches: Vec<Cache>,
+    /// When the caller has no use for what it leaves in them, unless it also writes other files.
+    pub(crate) only_verifies: Option<Mode>,
     /// Names of files that it generates if they are missing, and that a replay never replaces.
     pub(crate) lock_files: Vec<String>,
     /// Arguments with which it does not generate them.
@@ -101,15 +103,38 @@ pub(crate) struct Profile {
     pub(crate) polls_terminal: bool,
     /// Whether it reads a terminal only for keys that show its progress.
     pub(crate) reads_keys: bool,
+    /// When its tests get none of its standard streams.
+    pub(crate) captures: Option<Mode>,
+    /// The executables that it consists of or is started by, and that hand these streams on.
+    pub(crate) runners: Vec<String>,
     /// Whether it reads `/proc/cpuinfo` only for the number of processors.
     pub(crate) counts_processors: bool,
     /// Whether it generates files again if their sources are newer, although it is no build tool.
     pub(crate) compares_times: bool,
     pub(crate) git: GitUse,
+    /// Names of the files that it would use if its walk found them in `.git`.
+    pub(crate) walks_for: Vec<String>,
     /// Arguments with which `git` does not apply.
     pub(crate) git_matters: Vec<String>,
+    /// Subcommands that renew the times in git's index before they use it.
+    pub(crate) refreshes_index: Vec<String>,
     pub(crate) build: Option<Build>,
     pub(crate) parts: Vec<PartRule>,
+}
+
+/// The invocations of a tool for which one of its profile's promises holds.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Mode {
+    pub(super) subcommands: Vec<String>,
+    /// Arguments of which it must have one, if there are any.
+    pub(super) with: Vec<String>,
+    /// The only options that it may have, if there are any.
+    pub(super) options: Vec<String>,
+    /// Arguments that it must not have, nor get from its `option_variables` or `option_files`.
+    pub(super) unless: Vec<String>,
+    /// Texts that the project's code must not contain.
+    pub(crate) unless_texts: Vec<String>,
 }
 
 /// A folder that a tool keeps for itself. Its files are not inputs, and are not restored.
@@ -184,6 +209,8 @@ pub(crate) struct Build {
     pub(crate) helpers: Vec<String>,
     /// Names of the files that describe the build. Variables that they name affect what is built.
     pub(crate) scripts: Vec<String>,
+    /// Whether those have the comments of a makefile.
+    pub(crate) has_make_comments: bool,
     /// Words in those with which a job gets only the prerequisites that are newer than its target.
     pub(crate) newer_words: Vec<String>,
     /// Further variables that affect what is built.
@@ -309,7 +336,7 @@ impl Profile {
     }
 
     /// Whether the arguments have one of these subcommands or options.
-    fn has_any(&self, patterns: &[String], args: &[String]) -> bool {
+    pub(crate) fn has_any(&self, patterns: &[String], args: &[String]) -> bool {
         any_matches(patterns, self.operands(args).first().map_or("", String::as_str))
             || args.iter().any(|arg| arg.starts_with('-') && patterns.contains(arg))
     }
@@ -446,7 +473,9 @@ const BUILT_IN: &[&str] = &[
     include_str!("../profiles/ctest.toml"),
     include_str!("../profiles/eslint.toml"),
     include_str!("../profiles/evalmesh.toml"),
+    include_str!("../profiles/git.toml"),
     include_str!("../profiles/go.toml"),
+    include_str!("../profiles/gofmt.toml"),
     include_str!("../profiles/js-tests.toml"),
     include_str!("../profiles/just.toml"),
     include_str!("../profiles/jvm.toml"),

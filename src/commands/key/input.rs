@@ -78,6 +78,9 @@ pub(crate) const PROCESSOR: &str = "the kind of processor";
 pub(crate) const IGNORED_SIGNALS: &str = "the set of ignored signals";
 pub(crate) const SANDBOX: &str = "the sandbox";
 pub(crate) const EXCLUSIONS: &str = "what git's settings exclude";
+pub(crate) const INDEX: &str = "what git's index lists";
+/// Marks a run whose tests had none of its streams. It has no value.
+pub(crate) const CAPTURE: &str = "that the output of its tests is captured";
 pub(crate) const WAY_OUT: &str = "the way out of the project";
 /// Followed by a portable name.
 pub(crate) const MOUNT: &str = "the mount of ";
@@ -95,7 +98,6 @@ pub(crate) const OUTPUT_WIDTH: &str = "the width of the terminal";
 pub(crate) const INPUT_WIDTH: &str = "the width of the input's terminal";
 /// The name of the input for all variables of a part, except those that any shell changes.
 pub(crate) const ALL_VARIABLES: &str = "*";
-const SHELL_VARIABLES: [&str; 3] = ["_", "OLDPWD", "SHLVL"];
 const WORKSPACE: &str = "the project's folder";
 /// The same, if it decides which files are read. A whole then has this input of its part.
 pub(crate) const WORKSPACE_BY_NAME: &str = "the folder that a path leads back into";
@@ -218,10 +220,13 @@ impl Input {
     /// The fingerprint of a variable for a part, which has other ones than this process. The name
     /// may be [`ALL_VARIABLES`].
     pub(crate) fn fingerprint_in_part(&self, question: &Question) -> Option<Digest> {
-        question.part.as_ref().filter(|_| self.kind == Kind::Variable)?;
+        let part = question.part.as_ref().filter(|_| self.kind == Kind::Variable)?;
+        if let Some((_, fingerprint)) = part.unkeyed.iter().find(|(name, _)| self.name == *name) {
+            return Some(*fingerprint);
+        }
         let is_named = |name: &OsStr| {
             if self.name == ALL_VARIABLES {
-                !SHELL_VARIABLES.iter().any(|own| name == *own)
+                !variables::SHELL_VARIABLES.iter().any(|own| name == *own)
             } else {
                 self.name == name.as_bytes()
             }
@@ -467,6 +472,7 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         }
         WAY_OUT => super::way::out_of_workspace(dirs),
         EXCLUSIONS => repository::exclusions(dirs),
+        INDEX => repository::index_entries(&dirs.workspace),
         SANDBOX => confinement::of_process(),
         HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
         PROCESSOR => {

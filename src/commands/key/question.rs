@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::identity::{self, Identity};
 use super::locations::{is_plain, portable_text};
 use super::search_path::{self, SearchPath};
-use super::variables::{self, Variables};
+use super::variables::{self, LAYOUT, SHELL_VARIABLES, UNLISTED_VARIABLES, Variables};
 use super::way;
 use crate::commands::config::part::{Part, PartKind, PartRule};
 use crate::commands::config::patterns::{Glob, any_matches};
@@ -63,7 +63,7 @@ pub(crate) struct Question {
     pub(crate) is_check: bool,
     /// The variables that every answer depends on.
     pub(crate) variables: Variables,
-    streams: Streams,
+    pub(crate) streams: Streams,
     /// The time limit. It is not part of any key.
     pub(crate) timeout: Option<Duration>,
     pub(crate) turns: TurnOptions,
@@ -224,6 +224,30 @@ impl Question {
             embedding,
             part: Some(part),
         }
+        .with_narrow_key()
+    }
+
+    /// Takes out of a compiler's key what most of its runs do not depend on.
+    fn with_narrow_key(mut self) -> Self {
+        let streams = self.with_streams(Key::new("layout"), self.streams);
+        let Some(part) = &mut self.part else { return self };
+        let Some(reads) = &part.rule.reads else { return self };
+        let options = self.argv.iter().filter(|arg| any_matches(&reads.layout_options, arg));
+        part.unkeyed.push((LAYOUT, options.fold(streams, Key::with).finish()));
+        self.streams = Streams { is_merged: false, terminals: [false; 2], ..self.streams };
+        if !reads.variables.is_empty() {
+            part.unkeyed.push((UNLISTED_VARIABLES, self.variables.digest()));
+            self.variables.keep_only(&reads.variables);
+        }
+        self
+    }
+
+    /// The command line without the options that only lay out a compiler's messages.
+    fn keyed_line(&self) -> impl Iterator<Item = &String> {
+        let reads = self.part.as_ref().and_then(|part| part.rule.reads.as_ref());
+        self.argv
+            .iter()
+            .filter(move |arg| reads.is_none_or(|it| !any_matches(&it.layout_options, arg)))
     }
 
     /// The same command as a nested run within its project.
@@ -274,21 +298,30 @@ impl Question {
             None if self.declared_inputs().is_some() => system_key().with("declared"),
             None => system_key().with("observed"),
         };
-        with_invocation(key, &self.project, &self.dirs, &self.cwd, &self.argv)
+        with_invocation(key, &self.project, &self.dirs, &self.cwd, self.keyed_line())
     }
 
     /// Names the command with its variables, however it was started and on any streams.
     pub(crate) fn key_of_failures(&self) -> Digest {
         let key = failures_key(&self.variables);
-        with_invocation(key, &self.project, &self.dirs, &self.cwd, &self.argv)
+        with_invocation(key, &self.project, &self.dirs, &self.cwd, self.keyed_line())
     }
 
     /// The hash of what an answer depends on besides the key and the inputs.
     pub(crate) fn surroundings(&self) -> Digest {
+        self.surroundings_with(self.streams)
+    }
+
+    /// The same for a run on other streams.
+    pub(crate) fn surroundings_with(&self, streams: Streams) -> Digest {
         let key = Key::new("surroundings").and(self.variables.digest());
-        let is_terminal = self.streams.terminals.contains(&true);
+        self.with_streams(key, streams).finish()
+    }
+
+    fn with_streams(&self, key: Key, streams: Streams) -> Key {
+        let is_terminal = streams.terminals.contains(&true);
         let has_colours = is_terminal && self.variable("TERM").is_some_and(|it| it != "dumb");
-        key.with(self.streams.to_bytes()).with([u8::from(has_colours)]).finish()
+        key.with(streams.to_bytes()).with([u8::from(has_colours)])
     }
 
     /// The variables of this process that `evalmesh.toml` keeps from the command.
@@ -302,6 +335,8 @@ impl Question {
         let names = self.withheld_variables().into_iter().map(|it| it.display().to_string());
         let mut names: Vec<_> =
             names.filter(|name| !self.project.without_variables.contains(name)).collect();
+        // Every shell sets these by itself.
+        names.retain(|name| name != "PWD" && !SHELL_VARIABLES.contains(&name.as_str()));
         names.sort_by_cached_key(|name| (self.project.profiles().is_ambient(name), name.clone()));
         names
     }
@@ -437,16 +472,16 @@ fn failures_key(variables: &Variables) -> Key {
 }
 
 /// Completes a key with the settings, the folder and each argument.
-fn with_invocation(
+fn with_invocation<'a>(
     key: Key,
     project: &Project,
     dirs: &BaseDirs,
     cwd: &Path,
-    argv: &[String],
+    argv: impl IntoIterator<Item = &'a String>,
 ) -> Digest {
     let key = key.with(project.to_bytes()).with(dirs.portable_name(cwd));
     let key = identity::default_acl(&dirs.workspace).into_iter().fold(key, Key::with);
-    argv.iter().map(|arg| portable_text(arg.as_bytes(), dirs)).fold(key, Key::with).finish()
+    argv.into_iter().map(|arg| portable_text(arg.as_bytes(), dirs)).fold(key, Key::with).finish()
 }
 
 /// The fingerprint of standard input, if that is a file with content. A command can learn its size,
@@ -505,6 +540,16 @@ impl Streams {
             terminals: [stdout, stderr].map(rustix::termios::isatty),
             closed: [stdout, stderr].map(observe::was_closed),
         }
+    }
+
+    /// Whether stdout and stderr are one terminal.
+    pub(crate) fn is_one_terminal(self) -> bool {
+        self.is_merged && self.terminals == [true; 2]
+    }
+
+    /// Whether both are open, and neither is a terminal.
+    pub(crate) fn is_piped(self) -> bool {
+        self.terminals == [false; 2] && self.closed == [false; 2]
     }
 
     fn to_bytes(self) -> Vec<u8> {

@@ -22,6 +22,12 @@ use crate::id::Digest;
 use crate::memo::entry::Key;
 use crate::memo::state::BaseDirs;
 
+/// The names of the inputs for what a compiler's key lacks; see `Part::unkeyed`.
+pub(crate) const UNLISTED_VARIABLES: &str = "(those that its profile does not list)";
+pub(crate) const LAYOUT: &str = "(the terminal)";
+/// The variables that any shell changes.
+pub(super) const SHELL_VARIABLES: [&str; 3] = ["_", "OLDPWD", "SHLVL"];
+
 /// The variables of a key, each with the hash of its value. Other settings of the process, such as
 /// the umask, are among them under a name in parentheses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +62,11 @@ impl Variables {
         for fd in descriptors {
             self.add_setting(&format!("descriptor {fd}"), &[]);
         }
+    }
+
+    /// Keeps the settings, and the variables that match one of these patterns.
+    pub(crate) fn keep_only(&mut self, patterns: &[String]) {
+        self.0.retain(|name, _| name.starts_with('(') || any_matches(patterns, name));
     }
 
     pub(crate) fn digest(&self) -> Digest {

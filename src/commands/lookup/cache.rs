@@ -9,6 +9,7 @@
 mod before;
 mod conflicts;
 mod forget;
+mod piped;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::path::PathBuf;
@@ -17,13 +18,14 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::before::Before;
+use self::conflicts::FAILED_ONCE;
 use super::download::Downloads;
 use super::failures::{self, Fingerprints};
 use super::verdict::{self, Verdict};
 use crate::client::Host;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
-use crate::commands::key::question::Question;
+use crate::commands::key::question::{Question, Streams};
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::{Answer, Manifest, input_of_failures};
@@ -231,9 +233,8 @@ impl<'a> Cache<'a> {
             return Ok(None);
         }
         while let Some(state) = self.next_state().await? {
-            let entry = self.entry(ANSWER_KIND, state)?;
-            let found = self.downloads.fresh_answer(&entry, &mut self.declined).await?;
-            if let Some(crate::eval::Answer { reply, origin, .. }) = found {
+            let found = self.answer_in(state).await?;
+            if let Some((entry, crate::eval::Answer { reply, origin, .. })) = found {
                 let (start, parts) = Manifest::start_and_parts_of(&reply);
                 if !self.holds(reply.status.is_ok(), &start, &parts).await? {
                     continue;
@@ -264,6 +265,17 @@ impl<'a> Cache<'a> {
     pub(crate) async fn find_all_states(&mut self) -> Result<(), EvalError> {
         while self.next_state().await?.is_some() {}
         Ok(())
+    }
+
+    /// Whether the command has failed with the inputs as they are.
+    pub(crate) async fn has_failed_once(&mut self) -> Result<bool, EvalError> {
+        self.find_all_states().await?;
+        for state in self.states.iter().filter(|state| state.is_of_failure) {
+            if self.entry(FAILED_ONCE, *state)?.get().await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Records the answer of a run, unless `conflicts` objects.
@@ -334,7 +346,8 @@ impl<'a> Cache<'a> {
         tokio::try_join!(
             newest.put(entry::encode(&(self.entry_key(state), crate::node::unix_micros()))),
             exact.put_as_latest(self.traced(verdict.clone(), verdict_inputs)),
-            latest.put(verdict)
+            latest.put(verdict),
+            Box::pin(self.offer_to_terminals(state, &inputs))
         )?;
         self.copy_line(&[&entry, &exact]);
         if self.question.embedding.is_some() {
@@ -415,8 +428,12 @@ impl<'a> Cache<'a> {
     }
 
     fn entry_key(&self, state: State) -> Digest {
+        self.entry_key_with(state, self.question.streams)
+    }
+
+    fn entry_key_with(&self, state: State, streams: Streams) -> Digest {
         let state = self.refuted.renew(state.digest);
-        Key::new("answer").and(state).and(self.question.surroundings()).finish()
+        Key::new("answer").and(state).and(self.question.surroundings_with(streams)).finish()
     }
 
     fn lists(&self, scope: Scope) -> Lists {

@@ -8,8 +8,10 @@ use serde::Deserialize;
 use super::cache::{Cache, Scope};
 use super::verdict::{self, Verdict};
 use crate::client::Host;
+use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::question::Question;
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::Manifest;
 use crate::commands::workspace::clues::Clues;
@@ -25,6 +27,7 @@ use crate::record::{Record, Root, RootKind};
 /// Limit on the differences that a message names.
 const MAX_LISTED: usize = 5;
 const REFUTED: &str = "its earlier answer was refuted, and it has not been cached since";
+const OTHER_FOLDER: &str = "its answer needs what it left in caches, and is for another directory";
 const OTHER_STREAMS: &str = "its standard streams differ: which are terminals and how wide, \
                              whether they are merged, or the kind of standard input";
 
@@ -35,6 +38,15 @@ pub(crate) struct Ran {
     pub(crate) id: ContentId,
     /// `None` if it ran with the same variables. Otherwise those that are known to differ.
     pub(crate) other_variables: Option<Vec<String>>,
+}
+
+/// How the present inputs differ from those of a record.
+struct Differences {
+    reasons: Vec<String>,
+    /// Whether all are files of the project. `ignore` does not take a name out of a listing.
+    can_be_ignored: bool,
+    /// Whether records depend on the stamps of files, and none was made in this directory.
+    is_of_other_folder: bool,
 }
 
 /// Finds the verdict for the current files, or else the reasons why there is none.
@@ -81,29 +93,51 @@ pub(crate) async fn explain(
     if !reasons.is_empty() {
         return Ok(reasons);
     }
-    let last = history.last_run(question).and_then(|run| run.not_kept);
-    let not_kept = last.map(|why| format!("its last run was not cached: {why}"));
     let verdict = find_verdict(&mut cache, &history).await?;
-    let differing = differences(&cache, &history, verdict.is_none()).await?;
+    let has_verdict = verdict.is_some();
+    let differing = differences(&cache, &history, !has_verdict).await?;
     reasons = match (verdict, differing) {
         (Some(Ran { other_variables: Some(names), .. }), _) => {
-            let hint = if question.project.variables.is_some() {
-                "hint: if they cannot matter, take them out of `variables` in evalmesh.toml"
-            } else {
-                "hint: `evalmesh init` withholds the variables that the project does not need"
-            };
-            vec![describe_variables(&names), hint.to_owned()]
+            let hint = hint_for_variables(&names, question).map(str::to_owned);
+            [describe_variables(&names)].into_iter().chain(hint).collect()
         }
-        (_, Some(mut reasons)) if !reasons.is_empty() => {
-            let hint = "hint: `ignore` in evalmesh.toml names files that cannot matter";
-            reasons.push(hint.to_owned());
+        (_, Some(Differences { mut reasons, can_be_ignored, .. })) if !reasons.is_empty() => {
+            if can_be_ignored {
+                let hint = "hint: `ignore` in evalmesh.toml names files that cannot matter";
+                reasons.push(hint.to_owned());
+            }
             reasons
         }
         (None, _) if cache.was_refuted() => vec![REFUTED.to_owned()],
+        (Some(_), Some(it)) if it.is_of_other_folder => vec![OTHER_FOLDER.to_owned()],
         (Some(_), _) => vec![OTHER_STREAMS.to_owned()],
         (None, differing) => or_else_unknown(differing),
     };
-    Ok(not_kept.into_iter().chain(reasons).collect())
+
+    // The last run may have had other files.
+    if let Some(why) = history.last_run(question).and_then(|run| run.not_kept)
+        && (why != Unrecordable::FirstFailure.to_string() || cache.has_failed_once().await?)
+    {
+        let place = if has_verdict { reasons.len() } else { 0 };
+        reasons.insert(place, format!("its last run was not cached: {why}"));
+    }
+    Ok(reasons)
+}
+
+/// What would keep these variables out of the key, if anything does.
+fn hint_for_variables(names: &[String], question: &Question) -> Option<&'static str> {
+    // Such a name is that of a setting of the process.
+    if names.iter().any(|name| name.starts_with('(')) {
+        return None;
+    }
+    if question.project.variables.is_some() {
+        return Some("hint: if they cannot matter, take them out of `variables` in evalmesh.toml");
+    }
+    let of_line = question.project.profiles().of_line(&question.argv);
+    let mut needed = question.all_tool_variables();
+    needed.extend(of_line.iter().flat_map(|(profile, _)| profile.variables.clone()));
+    (!names.iter().any(|name| any_matches(&needed, name)))
+        .then_some("hint: `evalmesh init` withholds the variables that the project does not need")
 }
 
 /// Words for [`Ran::other_variables`].
@@ -177,7 +211,7 @@ async fn differences(
     cache: &Cache<'_>,
     history: &History,
     with_verdicts: bool,
-) -> Result<Option<Vec<String>>, EvalError> {
+) -> Result<Option<Differences>, EvalError> {
     let key = cache.key(Scope::Shared);
     let (dirs, clues) = (&cache.question.dirs, history.clues());
     let mut records =
@@ -194,6 +228,9 @@ async fn differences(
         (then != Some(*now)).then_some((input, then))
     };
     let roots = records.iter().filter_map(|record| Some(&record.trace.as_ref()?.roots));
+    let is_stamp = |root| Input::from_root(root).is_some_and(|it| it.kind == Kind::Stamp);
+    let is_of_other_folder = roots.clone().flatten().any(is_stamp)
+        && cache.states.iter().all(|state| state.scope == Scope::Shared);
     // Markers of failures have only their title.
     let compared = roots.filter(|roots| roots.len() > 1);
     let compared =
@@ -213,7 +250,13 @@ async fn differences(
     let more = more.map(|more| format!("and {more} more"));
     let listed =
         differing.iter().take(MAX_LISTED).map(|(it, then)| describe(it, *then, &clues, dirs));
-    Ok(Some(listed.chain(more).collect()))
+    let can_be_ignored = differing.iter().all(|(input, _)| {
+        matches!(input.kind, Kind::State | Kind::Existence | Kind::Type)
+            && !input.is_outside()
+            && !input.name.starts_with(b"../")
+    });
+    let reasons = listed.chain(more).collect();
+    Ok(Some(Differences { reasons, can_be_ignored, is_of_other_folder }))
 }
 
 /// Says how an input differs from the fingerprint that it had, if that is known.
@@ -234,8 +277,8 @@ fn describe(input: &Input, then: Option<Digest>, clues: &Clues, dirs: &BaseDirs)
 }
 
 /// The reasons for a miss, also if no difference was found.
-fn or_else_unknown(differing: Option<Vec<String>>) -> Vec<String> {
-    match differing {
+fn or_else_unknown(differing: Option<Differences>) -> Vec<String> {
+    match differing.map(|it| it.reasons) {
         None => vec!["it was never cached with these arguments and settings".to_owned()],
         Some(reasons) if reasons.is_empty() => {
             let reason = "its answer is too old for --max-age, dated in the future, from a node \

@@ -268,6 +268,10 @@ impl<'a> Names<'a> {
                 for name in observed.package_variables.iter().filter(is_named) {
                     self.add_variables(name.as_bytes());
                 }
+            } else if observed.makefiles.contains(path) {
+                let (code, comments) = split_makefile(&text);
+                self.unexplained_name.take_if(|name| has_word(&comments, name));
+                found.extend(self.add_own_file(path, &code));
             } else {
                 found.extend(self.add_own_file(path, &text));
             }
@@ -383,6 +387,28 @@ fn named_outside(files: &[PathBuf], dirs: &BaseDirs) -> Vec<Input> {
         }
     }
     found
+}
+
+/// The code of a makefile, and the lines that are certainly comments. A `#` is text in a recipe, in
+/// a `define`, and within a call that is continued from the line before.
+fn split_makefile(text: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let (mut code, mut comments) = (Vec::new(), Vec::new());
+    let mut open_defines = 0_usize;
+    let mut is_continued = false;
+    for line in text.split_inclusive(|byte| *byte == b'\n') {
+        if line.starts_with(b"#") && open_defines == 0 && !is_continued {
+            comments.extend(line);
+        } else {
+            code.extend(line);
+            if line.split(u8::is_ascii_whitespace).any(|word| word == b"define") {
+                open_defines += 1;
+            } else if line.trim_ascii_end() == b"endef" && !is_continued {
+                open_defines = open_defines.saturating_sub(1);
+            }
+        }
+        is_continued = line.trim_ascii_end().ends_with(b"\\");
+    }
+    (code, comments)
 }
 
 /// The words of a text that could be names of files.

@@ -63,7 +63,7 @@ impl<'a> Watcher<'a> {
                 }
                 Kind::Listing => self.on_access(&path, Access::List),
                 Kind::Attributes => self.on_access(&path, Access::LinkAttributes),
-                Kind::Above | Kind::Program => self.add_other_input(input.clone()),
+                Kind::Above | Kind::Program | Kind::Glob => self.add_other_input(input.clone()),
                 Kind::Machine if input.name == PROCESSOR => self.track_processor(),
                 Kind::Machine if input.name == input::WORKSPACE_BY_NAME => {
                     self.enters_workspace_by_name = true;
@@ -73,6 +73,7 @@ impl<'a> Watcher<'a> {
                 {
                     self.add_other_input(input.clone())
                 }
+                Kind::Machine if input.name == input::INDEX => self.add_other_input(input.clone()),
                 Kind::Machine if input.name == OUTPUT_WIDTH => self.on_terminal_size(true),
                 Kind::Machine if input.name == INPUT_WIDTH => self.on_terminal_size(false),
                 Kind::Machine
@@ -82,7 +83,7 @@ impl<'a> Watcher<'a> {
                 {
                     self.add_other_input(input.clone());
                 }
-                Kind::Machine | Kind::Variable | Kind::Glob | Kind::Order => {}
+                Kind::Machine | Kind::Variable | Kind::Order => {}
             }
             // Somebody outside the command may have edited it since the lookup.
             let seen = self.accessed.get(&path).filter(|it| it.kind == Kind::State);

@@ -18,6 +18,7 @@ use crate::commands::key::confinement;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
+use crate::commands::workspace::origins::Origin;
 use crate::commands::workspace::owner::Owner;
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
@@ -36,6 +37,9 @@ impl Watcher<'_> {
             Change::Truncate | Change::Write | Change::SetAttributes | Change::SetTimes
         );
         let Some(resolved) = self.resolve(path, follows_last_symlink) else { return };
+        if self.is_index_refresh(&resolved) {
+            return;
+        }
         self.note_renewal(&resolved, change);
         if self.predict_failure(&resolved, change) {
             return;
@@ -116,6 +120,9 @@ impl Watcher<'_> {
                 writers = Some(Vec::new());
             }
             Change::Write if !exists(&path) => writers = Some(Vec::new()),
+            Change::SetTimes if writers.is_none() && self.renews_stamp(&path) => {
+                writers = Some(Vec::new());
+            }
             Change::Write | Change::SetAttributes | Change::SetTimes | Change::SetOfLink => {}
             Change::Rename { to } => {
                 let Some(to) = self.resolve(to, false) else { return };
@@ -131,6 +138,16 @@ impl Watcher<'_> {
             writers.extend((!writers.contains(&unit)).then_some(unit));
             self.writers.insert(path, writers);
         }
+    }
+
+    /// Whether a job touches an empty file that a job has made. Nothing of the old one is left,
+    /// unless a job has gone by it to skip some work.
+    fn renews_stamp(&self, path: &Path) -> bool {
+        let target = self.derived.get(path).filter(|it| !it.is_in_cache && !it.is_examined);
+        target.is_some_and(|it| matches!(it.origin, Some(Origin::Built(_))))
+            && self.processes.tool().is_none()
+            && self.processes.innermost_tool(self.processes.unit()).is_some()
+            && fs::metadata(path).is_ok_and(|it| it.len() == 0)
     }
 
     /// Returns `true` if the kernel will reject a change. The cause then becomes an input, because

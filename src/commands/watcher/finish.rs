@@ -4,6 +4,7 @@
 //! - `accessed` and `listings` make an input of each path that it examined or listed;
 //! - `derived` adds the sources of the generated files that it used, or finds that they are
 //!   unknown;
+//! - `generators` finds out whether a generated build script is current;
 //! - `orders` adds the comparisons of times that a build tool made, and `updates` those by which it
 //!   replaced a file;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
@@ -14,6 +15,7 @@
 mod accessed;
 mod code;
 mod derived;
+mod generators;
 mod listings;
 mod lock_files;
 mod orders;
@@ -31,7 +33,7 @@ use std::time::SystemTime;
 pub(in crate::commands) use self::written::Changed;
 use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
 use crate::commands::config::profile::Contents;
-use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::key::input::{CAPTURE, Input, Inputs, Kind};
 use crate::commands::key::locations::Location;
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::reasons::unrecordable::Unrecordable;
@@ -70,6 +72,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) logs: Vec<PathBuf>,
     /// The files of the workspace whose content counts, each with whether it is installed there.
     pub(in crate::commands) read: Vec<(PathBuf, bool)>,
+    /// Those among them that were read only as makefiles.
+    pub(in crate::commands) makefiles: HashSet<PathBuf>,
     /// The other files whose content counts, except downloads.
     pub(in crate::commands) read_outside: Vec<PathBuf>,
     /// The texts that it read from files which it then changed or removed.
@@ -108,6 +112,7 @@ impl Observed {
 impl Watcher<'_> {
     /// Takes what the command printed.
     pub(in crate::commands) fn take_output(&mut self) -> Output {
+        self.is_quiet_compiler = self.has_only_notices(&self.output);
         std::mem::take(&mut self.output)
     }
 
@@ -138,6 +143,7 @@ impl Watcher<'_> {
         if let Some(path) = self.replaced_derived_file() {
             return Err(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
+        self.check_index()?;
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = (self.accessed_inputs()?, self.listing_inputs()?);
         inputs.extend(listings.values().cloned());
@@ -150,12 +156,19 @@ impl Watcher<'_> {
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
         let mut read: BTreeSet<_> = was_read.map(|(path, _)| path.clone()).collect();
         let doubt = self.add_sources(&mut inputs, &mut read);
+        if self.is_captured(&read) {
+            inputs.extend([Input::new(Kind::Machine, CAPTURE).now(dirs)]);
+        }
         let outside = read.iter().filter(|it| !it.starts_with(&dirs.workspace));
         let code = outside.filter(|path| !self.rules.is_installed(path) && path.is_file());
         let foreign = git::in_other_checkout(&dirs.workspace, code);
         let doubt = foreign.map(|path| Doubt::OtherCheckout(path.display().to_string())).or(doubt);
+        if changes.is_empty() && self.only_verifies(&read) {
+            self.needed_cache_files.clear();
+        }
         let mut left = self.left_behind(&written, doubt.is_some());
-        left.extend(self.replay_inputs.clone());
+        let has_run_own_code = self.has_run_own_code();
+        left.extend(self.replay_conditions(has_run_own_code));
         if doubt.is_some() {
             self.add_times(&mut inputs);
         }
@@ -164,17 +177,6 @@ impl Watcher<'_> {
         let (inside, mut read_outside): (Vec<_>, _) =
             read.into_iter().partition(|path| path.starts_with(&dirs.workspace));
         read_outside.retain(|path| !self.rules.is_download(path));
-        let inside = inside.into_iter().filter(|path| self.relocated(path).is_none());
-        let read = inside.map(|path| (path.clone(), self.rules.is_installed(&path))).collect();
-        let profiles = self.question.project.profiles();
-        let in_caches = self.cache_files.iter().chain(&written);
-        let last_run = in_caches.filter(|path| {
-            profiles.describes_last_run(path) && matches!(self.rules.kind(path), PathKind::Cache(_))
-        });
-        let is_log = |path: &&PathBuf| {
-            let kind = self.rules.kind(path);
-            matches!(kind, PathKind::Temporary | PathKind::Cache(Contents::Validated))
-        };
         let mut hidden = std::mem::take(&mut self.hidden);
         self.compilers.add_hidden(self.question, &mut hidden);
         Ok(Observed {
@@ -186,11 +188,12 @@ impl Watcher<'_> {
             hidden: self.hidden_inputs(&hidden),
             builds_outside_checks: self.builds_outside_checks,
             not_understood: hidden.unknown,
-            has_run_own_code: self.has_run_own_code(),
+            has_run_own_code,
             tool_variables: self.tool_variables(),
             outputs: self.outputs(),
-            logs: written.iter().filter(is_log).cloned().collect(),
-            read,
+            logs: self.logs(&written),
+            read: self.searched_files(inside),
+            makefiles: self.makefiles(),
             read_outside,
             former_texts: std::mem::take(&mut self.former_texts),
             probed: self.probed_files(),
@@ -198,11 +201,28 @@ impl Watcher<'_> {
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),
             changes,
             found_times: self.found_times(),
-            last_run_files: last_run.chain(&self.last_run_files).cloned().collect(),
+            last_run_files: self.files_about_last_run(&written),
             generated: self.generated(written, &listings),
             always_runs: self.processes.always_runs.take().or(hidden.clock_word),
             parts: Vec::new(),
         })
+    }
+
+    fn logs(&self, written: &[PathBuf]) -> Vec<PathBuf> {
+        let is_log = |path: &&PathBuf| {
+            let kind = self.rules.kind(path);
+            matches!(kind, PathKind::Temporary | PathKind::Cache(Contents::Validated))
+        };
+        written.iter().filter(is_log).cloned().collect()
+    }
+
+    fn files_about_last_run(&self, written: &[PathBuf]) -> Vec<PathBuf> {
+        let profiles = self.question.project.profiles();
+        let in_caches = self.cache_files.iter().chain(written);
+        let last_run = in_caches.filter(|path| {
+            profiles.describes_last_run(path) && matches!(self.rules.kind(path), PathKind::Cache(_))
+        });
+        last_run.chain(&self.last_run_files).cloned().collect()
     }
 
     fn found_times(&self) -> Vec<(PathBuf, SystemTime)> {

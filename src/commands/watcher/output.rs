@@ -51,6 +51,10 @@ impl Output {
         self.len <= MAX_OUTPUT_BYTES
     }
 
+    pub(super) fn lines(&self) -> impl Iterator<Item = &[u8]> {
+        self.chunks.iter().flat_map(|(_, bytes)| bytes.split_inclusive(|byte| *byte == b'\n'))
+    }
+
     /// `is_tidied` says for stdout and stderr whether erased text is left out.
     pub(crate) fn finish(self, dirs: &BaseDirs, is_tidied: [bool; 2]) -> Printed {
         let (mut streams, mut pieces) = ([Vec::new(), Vec::new()], Vec::new());

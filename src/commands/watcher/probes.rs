@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
+use super::processes::Use;
 use super::{Watcher, exists};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::GitUse;
-use crate::commands::key::input::{EXCLUSIONS, Input, Kind};
-use crate::commands::key::repository::{EXCLUDE_FILE, USER_SETTINGS};
+use crate::commands::key::input::{EXCLUSIONS, INDEX, Input, Kind};
+use crate::commands::key::repository::{self, EXCLUDE_FILE, USER_SETTINGS};
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::observe::Access;
 
 impl Watcher<'_> {
@@ -34,6 +36,54 @@ impl Watcher<'_> {
                 traits.profiles.iter().any(|profile| any_matches(&profile.probes, name))
                     && !self.rules.is_installed(path)
             }
+        }
+    }
+
+    /// Whether a build tool lists the temporary directory for a makefile that a compiler has put
+    /// there, as gcc does for `-flto`. That names all its files.
+    pub(super) fn is_listing_for_compiler(&self, dir: &Path) -> bool {
+        let Some(tool) = self.processes.tool() else { return false };
+        let is_script = |path: &Path| path.parent() == Some(dir) && self.is_new(path);
+        self.processes.traits().compiler.is_some_and(|rule| !rule.loads_macros)
+            && self.rules.is_temporary_root(dir)
+            && tool.args.windows(2).any(|it| it[0] == "-f" && is_script(Path::new(&it[1])))
+    }
+
+    /// Makes an input of which files in `.git` the current program would take for sources. That
+    /// counts in a worktree too, whose answer also holds for a clone.
+    pub(super) fn track_names_in_git(&mut self) {
+        for name in self.processes.traits().profiles.iter().flat_map(|it| &it.walks_for) {
+            self.add_other_input(Input::new(Kind::Glob, format!(".git/**/{name}")));
+        }
+    }
+
+    /// Whether git uses this path to refresh its index for a check. The entries are then an input,
+    /// and the new times are no output. Other commands may be run for these times.
+    pub(super) fn is_index_refresh(&mut self, path: &Path) -> bool {
+        let question = self.question;
+        let is_refresh = self.processes.traits().refreshes_index
+            && question.is_check
+            && question.part.is_none()
+            && (path.ends_with("index") || path.ends_with("index.lock"))
+            && path.with_extension("") == repository::index_path(&question.dirs.workspace);
+        if is_refresh {
+            if let Err(reason) = self.check_index() {
+                self.mark_unrecordable(reason);
+            }
+            self.processes.add_use(|| Use::Index);
+            self.add_other_input(Input::new(Kind::Machine, INDEX));
+        }
+        is_refresh
+    }
+
+    /// Fails if the entries of the index are an input, and have changed.
+    pub(super) fn check_index(&self) -> Result<(), Unrecordable> {
+        let dirs = &self.question.dirs;
+        match self.other_inputs.get_key_value(&Input::new(Kind::Machine, INDEX)) {
+            Some((input, then)) if input.fingerprint(dirs) != *then => {
+                Err(Unrecordable::ChangedDuringRun(repository::index_path(&dirs.workspace)))
+            }
+            _ => Ok(()),
         }
     }
 

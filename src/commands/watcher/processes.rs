@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::FastMap;
+use super::modes::Capture;
 use crate::commands::config::aliases;
 use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::config::patterns::any_matches;
@@ -34,6 +35,9 @@ pub(super) struct Traits<'a> {
     pub(super) profiles: Vec<&'a Profile>,
     pub(super) overwrites_outputs: bool,
     pub(super) git: GitUse,
+    pub(super) refreshes_index: bool,
+    /// Whether it is a runner in the mode `captures`, or was started by one.
+    is_captured: bool,
     /// Whether it is a check, or was started by one.
     pub(super) is_in_check: bool,
     pub(super) compiles: bool,
@@ -112,6 +116,8 @@ pub(super) enum Use {
     Listing(Rc<Path>),
     Program(Rc<OsStr>),
     Processor,
+    /// The entries of git's index.
+    Index,
 }
 
 struct LastChange {
@@ -137,6 +143,7 @@ pub(super) struct Processes<'a> {
     last_changes: FastMap<PathBuf, LastChange>,
     /// The first argument that forbids a replay.
     pub(super) always_runs: Option<String>,
+    pub(super) capture: Capture<'a>,
 }
 
 impl<'a> Processes<'a> {
@@ -154,6 +161,7 @@ impl<'a> Processes<'a> {
             changes: 0,
             last_changes: FastMap::default(),
             always_runs: None,
+            capture: Capture::default(),
         }
     }
 
@@ -309,11 +317,13 @@ impl<'a> Processes<'a> {
             is_vouched_for || profile.identifies(&program.executable)
         });
         traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
+        traits.is_captured = parent.is_captured || self.capture.on_program(program, &profiles);
         for (profile, own_args) in profiles {
             if let Some(folder) = profile.probes_at_start.as_deref().and_then(variable) {
                 traits.first_probe = RefCell::new(Some(folder.into()));
             }
             traits.compiles |= profile.compiles;
+            traits.refreshes_index |= profile.has_any(&profile.refreshes_index, own_args);
             if let Some(rule) = profile.parts.iter().find(|rule| rule.drives(parent.compiler)) {
                 (traits.compiler, traits.is_driver) = (Some(rule), true);
             }

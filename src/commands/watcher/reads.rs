@@ -52,7 +52,7 @@ impl Watcher<'_> {
             !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
         let resolved = self.resolve(path, follows_last_symlink)?;
         // Tracking a scan of `.git` would invalidate the answer at every commit.
-        if self.is_source_search(&resolved, access) {
+        if self.is_source_search(&resolved, access) || self.is_index_refresh(&resolved) {
             return Some(resolved);
         }
         match access {
@@ -151,6 +151,11 @@ impl Watcher<'_> {
         let is_kept =
             traits.profiles.iter().any(|it| any_matches(&it.keeps, name.as_encoded_bytes()));
         let mut is_lenient = traits.overwrites_outputs && !is_kept;
+        let is_makefile = self.processes.tool().is_some_and(|tool| {
+            tool.build.has_make_comments
+                && any_matches(&tool.build.scripts, name.as_encoded_bytes())
+        });
+        let is_data = is_read && !is_makefile;
         let large_len = || {
             let len = self.stat.of(path).map_or(0, |it| it.len());
             if len > SMALL_FILE_BYTES { len } else { 0 }
@@ -165,6 +170,7 @@ impl Watcher<'_> {
             }
             known.exposure = known.exposure.max(exposure);
             known.is_lenient &= is_lenient;
+            known.is_data |= is_data;
             known.is_probed &= is_probed || sees_only_type;
             if known.kind == Kind::State || sees_only_type || known.kind == Kind::Stamp && !is_read
             {
@@ -194,8 +200,16 @@ impl Watcher<'_> {
             _ => fingerprint(kind, path),
         };
         let modified = entry.and_then(|it| it.modified()).ok();
-        let accessed =
-            AccessedPath { kind, fingerprint, version, modified, exposure, is_lenient, is_probed };
+        let accessed = AccessedPath {
+            kind,
+            fingerprint,
+            version,
+            modified,
+            exposure,
+            is_lenient,
+            is_probed,
+            is_data,
+        };
         self.accessed.insert(path.to_owned(), accessed);
     }
 
@@ -247,13 +261,21 @@ impl Watcher<'_> {
         if self.stat.is_file(path) && !self.derived.contains_key(path) {
             let version = Version::of_entry(&self.stat.of(path));
             let origin = self.origins.of(path);
-            let derived = Derived { origin, version, is_in_cache, unit, readers: Vec::new() };
+            let derived = Derived {
+                origin,
+                version,
+                is_in_cache,
+                unit,
+                readers: Vec::new(),
+                is_examined: false,
+            };
             self.derived.insert(path.to_owned(), derived);
         }
-        let is_read_by_job = exposure == Exposure::Content && self.processes.tool().is_none();
-        if let Some(derived) = self.derived.get_mut(path).filter(|_| is_read_by_job)
-            && derived.readers.last() != Some(&unit)
-        {
+        let is_job = self.processes.tool().is_none();
+        let Some(derived) = self.derived.get_mut(path).filter(|_| is_job) else { return };
+        if exposure < Exposure::Content {
+            derived.is_examined = true;
+        } else if derived.readers.last() != Some(&unit) {
             derived.readers.push(unit);
         }
     }
@@ -265,6 +287,7 @@ impl Watcher<'_> {
         self.note_listed_leftovers(dir);
         let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
         if searched.any(|it| it == dir)
+            || self.is_listing_for_compiler(dir)
             || matches!(self.kind(dir), PathKind::Ignored | PathKind::Cache(_))
         {
             return;

@@ -135,8 +135,8 @@ class Case(unittest.TestCase):
             "CARGO_NET_OFFLINE": "true",
             "EVALMESH": str(EVALMESH),
             "EVALMESH_DATA": shared_node(),
-            # This keeps the keys of different tests apart.
-            "EXACT_CASE": self.id(),
+            # This keeps the keys of different tests apart. `LC_*` counts even for a compiler.
+            "LC_EXACT_CASE": self.id(),
         }
 
     def checkout(self, files, name="first"):

@@ -28,9 +28,34 @@ fn a_miss_is_explained_by_names_and_never_by_values() {
         let told = project.why(&[variable], &line);
         assert!(told.starts_with(expected) && !told.contains("hunter2"), "{told}");
     }
-    project.by_hand("mv dir/old dir/new; echo > a");
+    assert_eq!(project.why(&[("TZ", "UTC-3")], &line), "it ran with other variables: TZ\n");
+    project.write("a", "edited");
+    assert!(project.why(&[], &line).starts_with("a differs\nhint: `ignore`"));
+    project.by_hand("mv dir/old dir/new");
+    assert_eq!(project.why(&[], &line), "a differs\ndir differs in new, old\n");
+}
+
+#[test]
+fn a_failure_explains_a_miss_only_on_its_own_files() {
+    let (project, line) = (Project::new(), ["grep", "-q", "ok", "a"]);
+    project.write("a", "ok");
+    project.step("first", &line, Runs);
+    project.write("a", "no");
+    project.step_to(1, "broken", &line, IsNotKept);
+    assert!(project.why(&[], &line).starts_with("its last run was not cached: a failure"));
+    project.write("a", "ok again");
     let told = project.why(&[], &line);
-    assert!(told.starts_with("a differs\ndir differs in new, old\nhint: `ignore`"), "{told}");
+    assert!(told.starts_with("a differs") && !told.contains("failure"), "{told}");
+}
+
+#[test]
+fn a_failure_is_not_blamed_on_the_variables_of_the_shell() {
+    let project = Project::new();
+    project.write("evalmesh.toml", "variables = ['PATH', 'HOME', 'CARGO*', 'RUST*', 'TMPDIR']");
+    let mut command = project.run_in(&project.path(""), &["false"]);
+    command.envs([("PWD", "/"), ("SHLVL", "1"), ("MODE", "1")]);
+    let told = text(&command.output().expect("it runs").stderr);
+    assert!(told.contains("MODE") && !told.contains("PWD") && !told.contains("SHLVL"), "{told}");
 }
 
 #[test]

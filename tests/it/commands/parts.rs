@@ -258,3 +258,37 @@ fn other_jobs_go_on_during_a_lookup_and_may_outdate_its_answer() {
         assert_eq!((&*run.out, run.parts), (content, parts), "{}", run.told);
     }
 }
+
+#[cfg(target_arch = "x86_64")]
+#[test]
+fn a_compiler_depends_on_unlisted_variables_only_if_it_starts_another_program() {
+    let project = Project::new();
+    project.write("a.c", "int a;\n");
+    project.write("../bin/as", "#!/bin/sh\nexec /usr/bin/as --defsym n=$TICKET \"$@\"\n");
+    project.by_hand("chmod +x ../bin/as");
+    let with_script = format!("PATH={}:$PATH TICKET", project.folder.path("bin"));
+    for (name, second) in [("TICKET", (0, 1)), ("CPATH", (1, 0)), (&with_script, (1, 0))] {
+        let compile =
+            |value| project.nesting(&[], &format!("{name}={value} cc -c a.c; :"), Runs, 0);
+        assert_eq!([1, 2, 1].map(|it| compile(it).parts), [(1, 0), second, (0, 1)], "{name}");
+    }
+}
+
+#[cfg(target_arch = "x86_64")]
+#[test]
+fn a_compiler_depends_on_the_terminal_only_if_it_prints_a_message() {
+    let project = Project::new();
+    project.write("Cargo.toml", "[package]\nname = 'p'\nedition = '2021'\n[workspace]\n");
+    let script = "cc -c a.c; cargo build --release; :";
+    for (c, rust, cached) in [("int a;", "pub fn f() {}", 2), ("#warning a", "fn f() {}", 0)] {
+        project.write("a.c", c);
+        project.write("src/lib.rs", rust);
+        assert_eq!(project.nesting(&[], script, Runs, 0).parts, (2, 0));
+        for columns in [80, 120] {
+            project.by_hand("rm -r a.o target");
+            let script = format!("EVALMESH={EVALMESH}; export EVALMESH; {script} {columns}");
+            let out = project.terminal_output(columns, "xterm", &["-v", "sh", "-c", &script]);
+            assert!(out.contains(&format!(" ran, {cached} cached")), "{c}: {out}");
+        }
+    }
+}

@@ -21,18 +21,20 @@ impl Project {
     }
 
     /// What `evalmesh run` prints at a terminal.
-    fn terminal_output(&self, columns: u16, kind: &str, line: &[&str]) -> String {
-        let driver = "import fcntl, os, pty, struct, sys, termios
+    pub(super) fn terminal_output(&self, columns: u16, kind: &str, line: &[&str]) -> String {
+        let driver = "import fcntl, os, pty, signal, struct, sys, termios
 pid, fd = pty.fork()
 if not pid:
     fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack('4H', 40, int(sys.argv[1]), 0, 0))
+    os.unsetenv('LC_CTYPE')  # Python sets it in the C locale.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     os.execv(sys.argv[2], sys.argv[2:])
 try:
     while text := os.read(fd, 999):
         os.write(1, text)
 except OSError:
     os.wait()";
-        let mut python = self.command("python3", &self.path(""));
+        let mut python = self.command(&python(), &self.path(""));
         python.args(["-c", driver, &columns.to_string(), env!("CARGO_BIN_EXE_evalmesh"), "run"]);
         text(&python.args(line).env("TERM", kind).output().expect("it runs").stdout)
     }
@@ -43,6 +45,13 @@ except OSError:
         assert!(out.contains("same inputs") || out.trim_end().ends_with(", cached"), "{out}");
         (out.contains("same inputs"), out.lines().next().unwrap_or_default().trim().to_owned())
     }
+}
+
+/// The interpreter itself. A shim on the `PATH` is a script, and sets variables.
+fn python() -> String {
+    let mut shim = crate::support::command("python3");
+    let output = shim.args(["-c", "import sys; print(sys.executable)"]).output();
+    text(&output.expect("it runs").stdout).trim().to_owned()
 }
 
 #[test]
@@ -160,4 +169,33 @@ fn a_runner_may_read_keys_but_its_tests_may_not() {
     assert!(project.at_terminal(80, "xterm", &["./cargo-nextest"]).0);
     let line = ["./cargo-nextest", "dd", "iflag=nonblock", "status=none"];
     assert!(project.terminal_output(80, "xterm", &line).contains("not cached"));
+}
+
+#[test]
+fn a_pass_in_a_pipe_serves_a_terminal_only_if_the_tests_cannot_tell() {
+    let project = Project::new();
+    project.write("evalmesh.toml", "checks = ['sh']");
+    let python = python();
+    let runner = [python.as_str(), "-B", "pytest"];
+    let in_script = ["sh", "-c", "$0 -B pytest; :", &python];
+    for (line, code, options, is_served) in [
+        (&runner[..], "", "-q", true),
+        (&runner, "", "-qs", false),
+        (&[&python, "-B", "pytest", "--capture=sys"], "", "", false),
+        (&["env", "PYTEST_ADDOPTS=-s", &python, "-B", "pytest"], "", "", false),
+        (&runner, "def pytest_configure(): pass", "", false),
+        (&in_script, "", "", false),
+    ] {
+        project.write("pytest", &format!("open('pytest.ini').read()\n{code}"));
+        project.write("pytest.ini", &format!("[pytest]\naddopts={options}\n"));
+        project.step("in a pipe", line, Runs);
+        assert_eq!(project.at_terminal(80, "xterm", line).0, is_served, "{line:?} {code}{options}");
+    }
+    project.write("pytest", "print(1)");
+    assert!(!project.at_terminal(80, "xterm", &runner).0);
+    project.step("a terminal does not serve a pipe", &runner, Runs);
+    project.write("pytest", "exit(1)");
+    project.step_to(1, "a failure", &runner, IsNotKept);
+    project.step_to(1, "again", &runner, Runs);
+    assert!(!project.terminal_output(80, "xterm", &runner).contains("same inputs"));
 }

@@ -30,7 +30,7 @@ use crate::request::Terms;
 
 /// The kind of the marker that has the output of a command's first failure in a state, for the next
 /// run to compare with. Like a refutation, it stands in the way for a limited time.
-const FAILED_ONCE: &str = "command-failed";
+pub(super) const FAILED_ONCE: &str = "command-failed";
 
 /// What earlier runs say about a new one.
 #[derive(Default)]

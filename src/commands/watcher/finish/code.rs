@@ -1,11 +1,13 @@
-//! Finds out whether a part has run code of the project. A whole command has the sources of such
-//! code among its inputs, and searches them for the names of variables. A part has only the code.
+//! Finds the code of the project, and whether a part has run any. A whole command has the sources
+//! among its inputs, and searches them for the names of variables. A part has only the code.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::commands::config::part::PartKind;
+use crate::commands::key::texts::is_in_venv;
 use crate::commands::watcher::{Exposure, Watcher};
 
 /// Where systems keep libraries and the programs that compilers start.
@@ -13,6 +15,33 @@ const SYSTEM_DIRS: [&str; 6] =
     ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/libexec", "/nix/store"];
 
 impl Watcher<'_> {
+    /// Those of the project's files that are searched for names, each with whether it is installed.
+    pub(super) fn searched_files(&self, mut read: Vec<PathBuf>) -> Vec<(PathBuf, bool)> {
+        read.retain(|path| self.relocated(path).is_none() && !self.is_link_to_other_code(path));
+        read.into_iter().map(|path| (path.clone(), self.rules.is_installed(&path))).collect()
+    }
+
+    /// Whether a symlink leads out of the project, to a file that nothing has read or to the
+    /// interpreter of a virtual environment.
+    fn is_link_to_other_code(&self, path: &Path) -> bool {
+        if !path.is_symlink() {
+            return false;
+        }
+        let Ok(target) = path.canonicalize() else { return false };
+        // The jobs that a build tool has skipped may have read it.
+        let is_unread = self.derived.is_empty()
+            && !self.is_own_change(&target)
+            && self.accessed.get(&target).is_some_and(|it| it.exposure < Exposure::Content);
+        !target.starts_with(&self.question.dirs.workspace)
+            && (is_unread || is_in_venv(path) && is_machine_code(&target))
+    }
+
+    /// The files that nothing but make has read, as its scripts.
+    pub(super) fn makefiles(&self) -> HashSet<PathBuf> {
+        let read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
+        read.filter(|(_, it)| !it.is_data).map(|(path, _)| path.clone()).collect()
+    }
+
     /// `false` for a whole command.
     pub(super) fn has_run_own_code(&self) -> bool {
         let Some(part) = &self.question.part else { return false };

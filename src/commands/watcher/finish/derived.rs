@@ -155,15 +155,11 @@ impl Watcher<'_> {
         read: &BTreeSet<PathBuf>,
     ) -> Option<Doubt> {
         let workspace = &self.question.dirs.workspace;
+        let current = self.current_scripts(timed);
         let timed = timed.iter().filter(|(path, _)| !self.rules.is_installed(path));
         // ninja generates its own script again, which has no origin outside of the workspace.
-        let is_outside_script = |(path, derived): &&(&PathBuf, &Derived)| {
-            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-            let tool = self.processes.tools(derived.unit).next();
-            !path.starts_with(workspace)
-                && tool.is_some_and(|it| {
-                    it.build.tracks_commands && any_matches(&it.build.scripts, name)
-                })
+        let is_outside_script = |(path, _): &&(&PathBuf, &Derived)| {
+            !path.starts_with(workspace) && self.is_timed_script(path)
         };
         if let Some((path, _)) = timed.clone().find(is_outside_script) {
             return Some(Doubt::UnknownOrigin(self.display(path)));
@@ -172,7 +168,9 @@ impl Watcher<'_> {
         let is_built = |derived: &Derived| matches!(derived.origin, Some(Origin::Built(_)));
         let mut unknown: Vec<_> = timed.iter().filter(|(_, it)| !is_built(it)).collect();
         let by_git = if unknown.is_empty() { None } else { self.files_by_git() };
-        let unread = unknown.iter().find(|(path, it)| it.origin.is_none() && !read.contains(*path));
+        let unread = unknown.iter().find(|(path, it)| {
+            it.origin.is_none() && !read.contains(*path) && !current.sources.contains(path)
+        });
         let unread = unread.map(|(path, _)| *path);
         unknown.retain(|(path, _)| by_git.is_none_or(|it| it.get(*path) != Some(&true)));
         let in_rules = if unknown.is_empty() { HashSet::new() } else { self.named_targets(read) };
@@ -182,7 +180,9 @@ impl Watcher<'_> {
             let by_pattern = name.rsplit_once('.').map(|(_, extension)| format!("%.{extension}"));
             let is_named =
                 in_rules.contains(&*name) || by_pattern.is_some_and(|it| in_rules.contains(&it));
-            is_ignored && derived.origin.is_none() || is_named || is_object_code(path)
+            is_ignored && derived.origin.is_none()
+                || is_named && !current.scripts.contains(path)
+                || is_object_code(path)
         };
         if let Some((path, _)) = unknown.iter().find(looks_built) {
             return Some(Doubt::UnknownOrigin(self.display(path)));

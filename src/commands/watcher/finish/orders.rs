@@ -76,7 +76,8 @@ impl Watcher<'_> {
             let is_judged = by_git.is_none()
                 && path.starts_with(workspace)
                 && path.is_file()
-                && !self.rules.is_installed(path);
+                && !self.rules.is_installed(path)
+                && !self.is_timed_script(path);
             // A submodule is tracked as a directory.
             let is_in_submodule = || {
                 let mut parents = path.ancestors().skip(1);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::listings::Listings;
 use crate::commands::config::profile::Contents;
-use crate::commands::key::input::{Input, Kind, PROCESSOR};
+use crate::commands::key::input::{INDEX, Input, Kind, PROCESSOR};
 use crate::commands::watcher::processes::{UnitId, Use};
 use crate::commands::watcher::{Exposure, Watcher, exists};
 use crate::commands::workspace::environment::Environment;
@@ -20,6 +20,7 @@ impl Watcher<'_> {
         let (mut generated, mut builder) = (Generated::default(), RecipesBuilder::default());
         let (mut recipes, mut environments) = (HashMap::new(), HashMap::new());
         let mut lost = HashMap::new();
+        let generators = self.generator_jobs();
         for path in written {
             let kind = self.rules.kind(&path);
             let counts = matches!(kind, PathKind::Ordinary | PathKind::Cache(Contents::Built));
@@ -36,6 +37,10 @@ impl Watcher<'_> {
             let has_lost_source =
                 |unit: &UnitId| *lost.entry(*unit).or_insert_with(|| self.has_lost_source(*unit));
             if writers.iter().any(has_lost_source) {
+                // A generator uses the tool's log. Its files count as when it runs on its own.
+                if writers.iter().all(|unit| generators.contains(unit)) {
+                    generated.files.push((path, Origin::Written));
+                }
                 continue;
             }
             let is_lock_file = self.rules.is_lock_file(&path);
@@ -185,8 +190,9 @@ impl Watcher<'_> {
     ) -> Option<(Input, Digest)> {
         let dirs = &self.question.dirs;
         match used {
-            Use::Processor => {
-                let input = Input::new(Kind::Machine, PROCESSOR);
+            Use::Processor | Use::Index => {
+                let name = if *used == Use::Index { INDEX } else { PROCESSOR };
+                let input = Input::new(Kind::Machine, name);
                 self.other_inputs.get(&input).map(|fingerprint| (input, *fingerprint))
             }
             Use::Built(path) => {

@@ -80,10 +80,10 @@ fn failures_cross_the_border_of_an_inner_project_in_both_directions() {
     let machine = Machine::new("");
     let inner = std::path::PathBuf::from(machine.behaves("true").path("project/inner"));
     fs::create_dir(&inner).expect("made");
-    fs::write(inner.join("evalmesh.toml"), "").expect("written");
+    fs::write(format!("{inner}/evalmesh.toml"), "").expect("written");
     // The priority is no input.
     let priority = rustix::process::getpriority_process(None).expect("it has one");
-    fs::write(inner.join("test.sh"), format!("test $(nice) = {priority}")).expect("written");
+    fs::write(format!("{inner}/test.sh"), format!("test $(nice) = {priority}")).expect("written");
     let evalmesh = env!("CARGO_BIN_EXE_evalmesh");
     let passes = |prefix: &str, words: &str| {
         let mut command = std::process::Command::new("sh");
