@@ -33,6 +33,7 @@ mod runtime;
 mod serving;
 #[cfg(feature = "sim")]
 mod sim;
+mod stale_node;
 mod version;
 #[cfg(unix)]
 mod wrap;

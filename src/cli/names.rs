@@ -8,14 +8,11 @@ use std::time::Duration;
 use super::{DataDir, Failure, exit, printable};
 use crate::client::Host;
 use crate::id::NodeId;
-use crate::node::config::{Config, accept_text};
 use crate::node::control::{ClientError, calls};
 use crate::node::fleet::machines;
 use crate::node::fleet::machines::Machine;
 use crate::node::unix_micros;
 use crate::request::{Accept, Label};
-
-pub(super) const RESTART: &str = "restart it with `evalmesh stop`";
 
 /// The machines that a node knows.
 #[derive(Debug, Default)]
@@ -117,53 +114,6 @@ pub(super) async fn warn_of_unknown_labels(host: &Host) {
     for label in host.call(calls::unknown_labels(host.accepted())).await.unwrap_or_default() {
         super::note!("evalmesh: `accept` names the label {label}, which no member has");
     }
-}
-
-/// Fails if the configuration or `EVALMESH_ACCEPT` narrows `accept`, but the running node has
-/// started before that.
-pub(super) async fn check_accept(node: &Host, data_dir: &Path) -> Result<(), Failure> {
-    // A node reports bad settings when it starts.
-    let Ok(config) = Config::load(data_dir) else { return Ok(()) };
-    if *config.accept() == Accept::Members || node.accepted().is_some() {
-        return Ok(());
-    }
-    match node.call(calls::accept_setting()).await {
-        Ok(running) if is_wider(&running, config.accept()) => {
-            let [running, wanted] = [&running, config.accept()].map(accept_text);
-            let message = format!("`accept` is `{wanted}`, but the running node has `{running}`");
-            Err(Failure::new(exit::USAGE, message, RESTART))
-        }
-        _ => Ok(()),
-    }
-}
-
-fn is_wider(one: &Accept, other: &Accept) -> bool {
-    match (one, other) {
-        (_, Accept::Members) => false,
-        (Accept::Members, _) => true,
-        (Accept::Only(one), Accept::Only(other)) => !one.is_subset(other),
-    }
-}
-
-/// The host for the answers of commands. Where the node would use some that it should not, it is
-/// limited to its own, with a warning.
-#[cfg(unix)]
-pub(super) async fn for_commands(node: Host, data_dir: &Path) -> Host {
-    let is_old = matches!(node.call_if_known(calls::accept_setting()).await, Ok(None));
-    let why = if is_old {
-        // It refuses labels, and that is reported.
-        let has_labels = node.accepted().is_some_and(|it| it.has_labels());
-        if has_labels || node.status().await.is_ok_and(|it| it.fleet.is_none()) {
-            return node;
-        }
-        "the running node is too old to know of refutations"
-    } else if check_accept(&node, data_dir).await.is_err() {
-        "`accept` has changed since the node started"
-    } else {
-        return node;
-    };
-    super::note!("evalmesh: only this machine's answers are used, because {why}; {RESTART}");
-    node.accept(Accept::Only(BTreeSet::new()))
 }
 
 /// The value of `--accept`, whose names are not resolved yet.

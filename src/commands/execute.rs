@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::key::input::Inputs;
 use super::key::question::Question;
-use super::lookup::nested::SharingSign;
+use super::lookup::nested::Tripwire;
 use super::parts::{PartCache, Parts, Tally};
 use super::progress::Progress;
 use super::reasons::unrecordable::Unrecordable;
@@ -45,7 +45,7 @@ pub(super) fn execute(
     // Declared inputs are fingerprinted before the run, so that a change during it is detected.
     let declared = question.declared_inputs().map(|globs| declared::inputs(question, globs));
     let mut command = question.command();
-    let sharing = declared.as_ref().map(|_| SharingSign::offer(&mut command));
+    let tripwire = declared.as_ref().map(|_| Tripwire::set(&mut command));
     let (origins, mut parts) = (Arc::new(history.origins()), Tally::default());
     let writes = Writes::default();
     let mut watcher = Watcher::new(question, &origins, progress);
@@ -82,11 +82,10 @@ pub(super) fn execute(
             (Some(code), None) => Ok(code),
         };
         let observed = match declared {
-            Some(inputs) => inputs.and_then(|inputs| {
-                let mut observed = declared::verify(question, inputs)?;
-                observed.inputs.extend(sharing.and_then(|it| it.marker(question)));
-                Ok(observed)
-            }),
+            Some(_) if tripwire.is_some_and(|it| !it.is_intact()) => {
+                Err(Unrecordable::AlwaysRuns("declared inputs and a nested run".to_owned()))
+            }
+            Some(inputs) => inputs.and_then(|inputs| declared::verify(question, inputs)),
             None if !ended.is_observed => {
                 Err(observe::obstacle().map_or(Unrecordable::NotObserved, Unrecordable::Obstacle))
             }

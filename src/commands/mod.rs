@@ -63,6 +63,7 @@ use crate::id::ContentId;
 use crate::memo::Claim;
 use crate::node::ArgumentCopies;
 use crate::node::activity::{self, Reason};
+use crate::node::control::calls;
 use crate::reply::Status;
 
 /// File times come from a coarse clock, which lags the system clock by up to one kernel tick.
@@ -375,11 +376,18 @@ pub(crate) async fn forget(
     History::open(data_dir, &question.dirs.workspace).forget_runs(question.key());
     let mut all = Vec::new();
     let mut flaky = None;
-    for question in [question, &question.as_nested()] {
-        match Box::pin(Cache::new(host, question).forget()).await? {
+    let nested = question.as_nested();
+    let mut caches = Box::new([Cache::new(host, question), Cache::new(host, &nested)]);
+    for cache in caches.iter_mut() {
+        match Box::pin(cache.forget()).await? {
             Forgotten::Answers(ids) => all.extend(ids),
             refutation @ Forgotten::Refutation { .. } => flaky = flaky.or(Some(refutation)),
         }
+    }
+    // A member does not take the answers of others from the fleet, as far as it knows of them.
+    let foreign = host.call_if_known(calls::retracted_here_only(all.clone())).await?;
+    if flaky.is_none() && foreign.is_some_and(|ids| ids.is_empty()) {
+        Box::pin(Cache::end_unseen_passes(&caches)).await;
     }
     Ok(flaky.unwrap_or(Forgotten::Answers(all)))
 }

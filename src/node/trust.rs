@@ -14,7 +14,7 @@ use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{ListHash, Refutation, Subject, Topic};
 use crate::record::Record;
-use crate::request::{Accept, Label};
+use crate::request::{Accept, Label, Tenure};
 
 /// Without an `Accept`, the node's own holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub(crate) enum TrustResponse {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Producer {
     pub(crate) node: NodeId,
-    pub(crate) label: Option<Label>,
+    pub(crate) tenure: Option<Tenure>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,11 +155,11 @@ impl Node {
 
     fn accepts(&self, producers: &BTreeSet<Producer>, accept: &Accept) -> bool {
         let Some(members) = self.cassette().trust().map(|trust| trust.members) else { return true };
-        producers.iter().all(|&Producer { node, label }| {
-            let is_listed = accept.allows(node) || accept.lists_label(label);
+        producers.iter().all(|&Producer { node, tenure }| {
+            let is_listed = accept.allows(node) || accept.lists_label(tenure.map(|it| it.label));
             // A short-lived member whose time is up has done nothing wrong.
             let is_trusted = if members.is_member(node) {
-                label.is_none() || members.label(node) == label
+                tenure.is_none() || members.tenure(node) == tenure
             } else {
                 !members.is_expelled(node)
             };

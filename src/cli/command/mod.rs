@@ -26,8 +26,9 @@ use self::text::{one_line, summary};
 use self::unobserved::Unobserved;
 use super::answers::forget::{is_member_away, note_reach};
 use super::map_job::{JobArgs, Skipped};
-use super::names::{Names, Whose, for_commands, warn_of_unknown_labels};
+use super::names::{Names, Whose, warn_of_unknown_labels};
 use super::node_args::NodeArgs;
+use super::stale_node::for_commands;
 use super::{Failure, exit, logging, note, print_text, runtime};
 use crate::commands;
 use crate::commands::explain;
@@ -172,8 +173,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         return ended;
     }
     let question = parse_question(argv)?;
-    if is_nested && let Some(question) = &question {
-        commands::nested::mark_plain(question);
+    if is_nested {
+        commands::nested::mark_plain(question.as_ref());
     }
     let withheld = question.as_ref().map(Question::withheld_variables).unwrap_or_default();
     // Which tools it starts is not known then.

@@ -12,8 +12,9 @@ use serde_json::json;
 
 use super::text::age_and_node;
 use super::{DEFAULT_MAX_AGE, local_scope, parse_question};
-use crate::cli::names::{Names, Whose, for_commands, warn_of_unknown_labels};
+use crate::cli::names::{Names, Whose, warn_of_unknown_labels};
 use crate::cli::node_args::NodeArgs;
+use crate::cli::stale_node::for_commands;
 use crate::cli::{Failure, exit, print_text, printable, runtime};
 use crate::commands::explain;
 use crate::commands::explain::Ran;

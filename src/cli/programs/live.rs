@@ -12,6 +12,7 @@ use super::files::read_stdin;
 use super::spinner::Spinner;
 use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
+use crate::cli::stale_node::check_accept;
 use crate::cli::{Failure, exit, note, print_bytes, runtime};
 use crate::client::Host;
 use crate::client::stream_reader::{Reading, Source, TIMELINE_WAIT};
@@ -50,6 +51,9 @@ pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
     let whose = Whose::or_variable(Whose::resolve(args.accept.as_ref(), &args.node.data)?)?;
     let (answer, took) = runtime()?.block_on(async {
         let node = args.node.open(&BTreeSet::new()).await?;
+        if whose.is_none() {
+            check_accept(&node, &args.node.data.resolve()?).await?;
+        }
         let session = random_name()?;
         let started = Stopwatch::start();
         let outcome = async {

@@ -21,11 +21,12 @@ use super::limits::{LIMITS, Limits};
 use super::live;
 use super::shader::Shader;
 use super::spinner::Spinner;
-#[cfg(unix)]
 use crate::cli::command::{self, Verbosity};
 use crate::cli::map_job::JobArgs;
 use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
+#[cfg(unix)]
+use crate::cli::stale_node::check_accept;
 use crate::cli::{Failure, exit, logging, print_bytes, runtime};
 use crate::eval::Answer;
 use crate::placement::Place;
@@ -198,6 +199,9 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
     let is_wasm = request.program.engine == Engine::Wasm;
     let (answer, took) = runtime()?.block_on(async {
         let node = args.node.open(&request.capabilities).await?;
+        if request.options.accept.is_none() {
+            check_accept(&node, &args.node.data.resolve()?).await?;
+        }
         let place = match &args.on {
             Some(name) => node.place_named(name).await?,
             None => Place::Here,

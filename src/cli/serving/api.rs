@@ -47,7 +47,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
         if !args.off {
             let address = door::open(&args.node).await?;
             if let Ok(node) = args.node.connect().await {
-                crate::cli::names::check_accept(&node, &directory).await?;
+                crate::cli::stale_node::check_accept(&node, &directory).await?;
             }
             return print(&address, args.format);
         }

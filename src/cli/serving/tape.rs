@@ -201,7 +201,7 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
         host_for_tape(tape).await?.for_one_run()
     } else {
         let node = args.node.open_for_tools().await?;
-        crate::cli::names::check_accept(&node, &args.node.data.resolve()?).await?;
+        crate::cli::stale_node::check_accept(&node, &args.node.data.resolve()?).await?;
         node
     };
     let setup = setup.with_tape_of(&host).await?;

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::path::PathBuf;
 
-use crate::commands::key::input::{Input, Kind};
+use crate::commands::key::input::Input;
 use crate::commands::key::question::Question;
 use crate::id::{ContentId, Digest};
 use crate::message::Topic;
@@ -14,19 +14,21 @@ use crate::message::Topic;
 /// The marker of `--local`.
 pub(crate) const LOCAL_MARKER: &str = "/.evalmesh-local-run";
 const FAILURES_PREFIX: &str = "/.evalmesh-run-";
-/// A command that is not observed gets this variable. It names a directory that `--local` removes.
-const SHARING_VAR: &str = "EVALMESH_SHARED_WHILE";
+/// A command that is not observed gets this variable. It names a directory that any nested run
+/// removes, since its markers would go unseen.
+const TRIPWIRE_VAR: &str = "EVALMESH_TRIPWIRE";
 
 /// Tells the commands around this process that it has `--local`.
 pub(crate) fn mark_local() {
     let _ = File::open(LOCAL_MARKER);
-    if let Some(path) = std::env::var_os(SHARING_VAR) {
-        let _ = std::fs::remove_dir(path);
-    }
 }
 
 /// Tells them that it runs a command which is no part.
-pub(crate) fn mark_plain(question: &Question) {
+pub(crate) fn mark_plain(question: Option<&Question>) {
+    if let Some(dir) = std::env::var_os(TRIPWIRE_VAR) {
+        let _ = std::fs::remove_dir(dir);
+    }
+    let Some(question) = question else { return };
     crate::observe::resign_as_stand_in();
     let _ = File::open(marker(question.key_of_failures()));
 }
@@ -48,28 +50,25 @@ pub(super) fn topics<'a>(inputs: impl IntoIterator<Item = &'a Input>) -> Vec<Top
     keys.filter_map(|key| str::from_utf8(key).ok()?.parse().ok()).map(topic).collect()
 }
 
-/// The directory of [`SHARING_VAR`]. `None` if it could not be made.
-pub(crate) struct SharingSign(Option<PathBuf>);
+/// The directory of [`TRIPWIRE_VAR`]. `None` if it could not be made.
+pub(crate) struct Tripwire(Option<PathBuf>);
 
-impl SharingSign {
-    pub(crate) fn offer(command: &mut crate::observe::Command) -> Self {
+impl Tripwire {
+    pub(crate) fn set(command: &mut crate::observe::Command) -> Self {
         let name = crate::node::random().map(|it| format!("evalmesh-{}", u64::from_le_bytes(it)));
         let dir = name.ok().map(|name| std::env::temp_dir().join(name));
         let dir = dir.filter(|dir| std::fs::create_dir(dir).is_ok());
-        command.env.extend(dir.iter().map(|dir| (SHARING_VAR.into(), dir.into())));
+        command.env.extend(dir.iter().map(|dir| (TRIPWIRE_VAR.into(), dir.into())));
         Self(dir)
     }
 
-    /// [`LOCAL_MARKER`] as an input, unless it is certain that no nested run had `--local`.
-    pub(crate) fn marker(&self, question: &Question) -> Option<(Input, Digest)> {
-        if self.0.as_ref().is_some_and(|dir| dir.exists()) {
-            return None;
-        }
-        Some(Input::new(Kind::Existence, LOCAL_MARKER).now(&question.dirs))
+    /// Whether it is certain that there was no nested run.
+    pub(crate) fn is_intact(&self) -> bool {
+        self.0.as_ref().is_some_and(|dir| dir.exists())
     }
 }
 
-impl Drop for SharingSign {
+impl Drop for Tripwire {
     fn drop(&mut self) {
         if let Some(dir) = &self.0 {
             let _ = std::fs::remove_dir(dir);

@@ -183,6 +183,7 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
             done.differing_files = cache.differing_files;
         }
         Ending::Passed(mut read) => {
+            cache.replace_earlier(None).await?;
             failures::remove_secrets(&mut read, cache.question);
             let (list, stored) = failures::store_list(cache.host, &read).await;
             done.part = Some(cache.suspend().into_unrecorded_pass(stored.is_ok().then_some(list)));

@@ -17,11 +17,11 @@ pub(crate) enum Unreplayable {
     RetractedPart,
     #[error("it was made with a part that is too old for --max-age")]
     OldPart,
-    #[error("it has passed with the same files, but has failed since")]
+    #[error("it has passed with the same files, but has failed since, or was forgotten")]
     Failed,
     #[error("it has failed since it passed, and it is not known with which files")]
     MayHaveFailed,
-    #[error("one of its parts has failed since it passed")]
+    #[error("one of its parts has failed since it passed, or was forgotten")]
     FailedPart,
     #[error("the command around it changed one of its inputs during the lookup")]
     ChangedMeanwhile,

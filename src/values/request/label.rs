@@ -21,7 +21,7 @@ pub(crate) struct Label([u8; MAX_LEN]);
 pub(crate) struct InvalidLabel;
 
 /// A label as one node holds it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Tenure {
     pub(crate) label: Label,
     /// Names an unbroken time with the label in one fleet. A renewal keeps it.

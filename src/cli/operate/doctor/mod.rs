@@ -95,8 +95,8 @@ async fn examine(directory: &Path) -> Findings {
         machine::check_gpus(&mut findings, config, running.as_ref().map(|it| &it.node)).await;
     }
     if let Some(running) = &running {
-        if let Err(stale) = crate::cli::names::check_accept(&running.node, directory).await {
-            findings.warn("accept", stale.to_string(), crate::cli::names::RESTART);
+        if let Err(stale) = crate::cli::stale_node::check_accept(&running.node, directory).await {
+            findings.warn("accept", stale.to_string(), crate::cli::stale_node::RESTART);
         }
         trust::check(&mut findings, &running.node, &Names::saved(directory)).await;
     }

@@ -17,6 +17,7 @@ use crate::cli::programs::files;
 use crate::cli::programs::files::{Mounts, NamedFile};
 use crate::cli::programs::shader::Shader;
 use crate::cli::programs::{live, run};
+use crate::cli::stale_node::check_accept;
 use crate::cli::{Failure, exit};
 use crate::client::Host;
 use crate::error::EvalError;
@@ -76,6 +77,9 @@ impl<'a> Programs<'a> {
             request = request.stdin(files::read(Path::new(path))?);
         }
         let node = args.run.node.open(&request.capabilities).await?;
+        if request.options.accept.is_none() {
+            check_accept(&node, &args.run.node.data.resolve()?).await?;
+        }
         let place = node.place_named(args.run.on.as_deref().unwrap_or("anywhere")).await?;
         let mut request = shader.with_class(request, &node, place).await?;
         let mut stored = Vec::new();

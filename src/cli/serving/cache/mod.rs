@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use self::tools::Tool;
 use crate::build_cache::{Rights, ScopeError, Secret, Server};
 use crate::cli::node_args::NodeArgs;
+use crate::cli::stale_node::check_accept;
 use crate::cli::{Failure, background, exit, note, print_text, runtime};
 use crate::node::activity::Problem;
 use crate::node::control::{Client, ClientError};
@@ -174,6 +175,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     let ip = args.address.filter(|ip| *ip != ANY_ADDRESS).unwrap_or(Ipv4Addr::LOCALHOST);
     let address = SocketAddr::from((ip, settings.port));
     runtime()?.block_on(wait_until_serving(&args.node, &directory, address, &token))?;
+    runtime()?.block_on(async { check_accept(&args.node.connect().await?, &directory).await })?;
     if let Some(ip) = settings.address {
         note!("the build cache also listens on {ip}, without encryption");
     }

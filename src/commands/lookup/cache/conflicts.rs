@@ -112,7 +112,7 @@ impl Cache<'_> {
             failed_topic: None,
             start: self.start.clone(),
             earlier: self.refuted.times_of(subject).collect(),
-            replayed_from: replayed.map(|it| Producer { node: it.producer, label: it.label() }),
+            replayed_from: replayed.map(|it| Producer { node: it.producer, tenure: it.tenure() }),
             made_at: replayed.map(Record::made_at),
         })
     }
@@ -287,20 +287,24 @@ impl Cache<'_> {
     /// After a pass with `--fresh`, withdraws the earlier answers for these inputs, so that they do
     /// not return if the new one is not cached, or ends with this node's membership. `own` is the
     /// state of the new one, which is yet to be recorded.
-    pub(super) async fn replace_earlier(&self, own: Option<State>) -> Result<(), EvalError> {
+    pub(crate) async fn replace_earlier(&self, own: Option<State>) -> Result<(), EvalError> {
         let is_refresh = self.is_verifying && self.question.embedding.is_some();
         if !(self.question.is_fresh || is_refresh) || self.question.is_compiler() {
             return Ok(());
         }
         let mut ids = BTreeSet::new();
-        for FoundVerdict { state, id, .. } in self.verdicts_in(&self.states).await? {
+        for FoundVerdict { id, .. } in self.verdicts_in(&self.states).await? {
             // Its date shows how far the clock of its producer is ahead.
             self.host.fetch_record(id).await?;
-            ids.extend([id, self.entry(ANSWER_KIND, state)?.id]);
+            ids.insert(id);
         }
-        // Its holder may be away. The ids of a scope must not leave the machine.
-        if let Some(state) = own.filter(|_| self.host.scope_of_questions().is_none()) {
-            ids.insert(self.entry(ANSWER_KIND, state)?.id);
+        for state in self.states.iter().filter(|it| !it.is_of_failure).chain(&own) {
+            let id = self.entry(ANSWER_KIND, *state)?.id;
+            // A holder may be away. But the ids of a scope must not be signed.
+            if self.host.scope_of_questions().is_none() || self.host.record_of(id).await?.is_some()
+            {
+                ids.insert(id);
+            }
         }
         self.host
             .call_if_known(calls::replace(Vec::from_iter(ids)))

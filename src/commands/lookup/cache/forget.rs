@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::Forgotten;
+use crate::commands::key::input::Kind;
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::record::answer::Manifest;
 use crate::error::EvalError;
@@ -44,13 +45,14 @@ impl Cache<'_> {
         parts.extend(of_anybody.parts(call, &digests).await?);
         let of_parts: BTreeMap<_, _> =
             parts.iter().filter_map(|part| part.answer).map(|it| (it.id, it)).collect();
+        let mut answers = Vec::new();
         for part in of_parts.into_values() {
             // A hit of the whole has not fetched it. Its holder may be away.
             self.host.fetch_record(part.id).await?;
-            self.host.forget(Forget::Answer(part.id)).await?;
+            answers.extend(self.host.forget(Forget::Answer(part.id)).await?);
             self.cut_off(part.call, [part.inputs].into()).await?;
         }
-        let mut answers = self.retract(self.states.iter().copied()).await?;
+        answers.extend(self.retract(self.states.iter().copied()).await?);
         answers.extend(self.cut_off(call, digests).await?);
 
         let was_flaky = self.is_flaky();
@@ -59,6 +61,17 @@ impl Cache<'_> {
             return Ok(Forgotten::Refutation { is_cleared: !self.is_flaky() });
         }
         Ok(Forgotten::Answers(answers))
+    }
+
+    /// Ends the passes that no key leads to, as a failure would: those with declared inputs or of a
+    /// holder that is away, and those of commands in which it had no answer of its own. Without a
+    /// list of its inputs, that goes for all versions of the files.
+    pub(crate) async fn end_unseen_passes(caches: &[Self; 2]) {
+        let known = caches.iter().flat_map(|cache| &cache.fingerprints);
+        let portable =
+            known.filter(|(input, _)| !matches!(input.kind, Kind::Variable | Kind::Stamp));
+        let inputs = portable.map(|(input, fingerprint)| (input.clone(), *fingerprint));
+        caches[0].announce_failure(inputs.collect()).await;
     }
 
     /// Retracts the records of a key that have one of these [`Trace::inputs_digest`]s. Returns the

@@ -175,8 +175,20 @@ fn a_node_that_has_started_before_accept_was_narrowed_is_not_believed() {
     let [founder, desk] = office(["", ""]);
     assert!(desk.behaves("echo theirs").test(&[]).is_cached());
     founder.behaves("echo ours").wait_for_hit(&TEST, "theirs\n");
-    fs::write(founder.path("data/config.toml"), "accept = 'own'").expect("written");
-    let ended = founder.test(&[]);
-    assert!(ended.out == "ours\n" && ended.told.contains("evalmesh stop"), "{ended:?}");
-    assert!(founder.attempt(&["api"], &[]).told.contains("the running node has `members`"));
+    for setting in ["accept = 'own'", "accept = 'label:CI'"] {
+        fs::write(founder.path("data/config.toml"), setting).expect("written");
+        assert!(!founder.is_green(&[]), "{setting}");
+        assert!(founder.attempt(&["api"], &[]).told.contains("the running node accepts more"));
+    }
+    assert_eq!(founder.test(&[]).out, "ours\n");
+}
+
+#[test]
+fn forget_ends_a_command_in_which_it_was_no_part() {
+    let machine = Machine::new("");
+    machine.behaves("true").attempt(&["run", "--no-parts"], &SUITE);
+    assert!(machine.has_passed(&SUITE));
+    machine.test(&["--forget"]);
+    assert!(!machine.has_passed(&SUITE));
+    assert!(machine.run(&SUITE).is_cached() && machine.has_passed(&SUITE));
 }
