@@ -69,6 +69,8 @@ def main() -> int:
     binaries = [path.resolve() for path in options.binaries]
     if options.rounds < 1 or not all(os.access(path, os.X_OK) for path in binaries):
         parser.error("give executables, and at least one round")
+    if not all(path.name.startswith("evalmesh") for path in binaries):
+        parser.error("the name of each binary must start with `evalmesh`, or it has no parts")
     downloads = Downloads(ROOT / "target/day")
     pairs = [BY_NAME[name] for name in dict.fromkeys(options.pair or MEASURED)]
     if not options.inside:

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cutoffs::Group;
 use super::reader::Cassette;
-use crate::id::{ContentId, Digest};
+use crate::id::{ContentId, Digest, NodeId};
 use crate::message::Retraction;
 use crate::record::Record;
 use crate::request::Accept;
@@ -22,6 +22,7 @@ pub(crate) struct PartAnswer {
     /// These two name its [`Group`].
     pub(crate) call: ContentId,
     pub(crate) inputs: Digest,
+    pub(crate) producer: NodeId,
     pub(crate) observed_at: u64,
 }
 
@@ -33,6 +34,7 @@ impl PartAnswer {
             digest: record.answer(),
             call: trace.call()?,
             inputs: trace.inputs_digest()?,
+            producer: record.producer,
             observed_at: record.observed_at,
         })
     }
@@ -50,6 +52,8 @@ impl Cassette {
             named => named == part.digest,
         };
         let cutoffs = set.of_question(Group::Forgotten(part.call, part.inputs).id());
+        let me = self.inner.ledger.node();
+        let cutoffs = cutoffs.filter(|it| it.by == me || it.concerns(part.producer));
         let mut covering = set.of_question(part.id).chain(cutoffs).filter(covers);
         covering.any(|it| it.of_anybody || self.counts_for(&set, it, self.own_label(), accept))
     }

@@ -18,8 +18,13 @@ impl Mode {
         let holds_options =
             |name: &OsString| any_matches(&profile.option_variables, name.as_encoded_bytes());
         let mut variables = env.iter().filter(|(name, _)| holds_options(name));
+        let is_required = |(index, arg): (usize, &String)| {
+            let is_value =
+                args[..index].last().is_some_and(|it| profile.value_options.contains(it));
+            !is_value && any_matches(&self.with, arg)
+        };
         profile.has_any(&self.subcommands, args)
-            && (self.with.is_empty() || args.iter().any(|arg| any_matches(&self.with, arg)))
+            && (self.with.is_empty() || args.iter().enumerate().any(is_required))
             && self.allows_options(&args.join(" "))
             && variables.all(|(_, value)| self.allows_options(&value.to_string_lossy()))
     }

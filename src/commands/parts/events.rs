@@ -123,7 +123,7 @@ impl EventSink for Parts<'_, '_> {
     fn on_message(&mut self, message: &[u8], unwatched: &[RawFd], hold: Hold) -> Option<Vec<u8>> {
         self.store.collect(|_| false);
         let order = match postcard::from_bytes(message).ok()? {
-            Message::Begin(begin) => self.begin(begin, unwatched, hold)?,
+            Message::Begin(begin) => self.begin(*begin, unwatched, hold)?,
             Message::Resume => self.resume(hold)?,
             Message::End(end) => {
                 self.end(end, hold);

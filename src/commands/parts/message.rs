@@ -15,7 +15,7 @@ pub(super) type Chunks = Vec<(Channel, Vec<u8>)>;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Message {
-    Begin(Begin),
+    Begin(Box<Begin>),
     /// Follows [`Order::Wait`].
     Resume,
     End(End),

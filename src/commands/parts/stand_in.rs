@@ -39,7 +39,7 @@ pub(crate) fn stand_in(
     let is_leader = observe::leads_process_group();
     let descriptors = observe::low_descriptors(&env);
     let begin = Begin { program, argv, env, cwd, streams, identity, descriptors, is_leader, terms };
-    let mut message = Message::Begin(begin);
+    let mut message = Message::Begin(Box::new(begin));
     loop {
         match postcard::from_bytes(&ask(&command, &message)?).ok()? {
             Order::Wait => message = Message::Resume,

@@ -392,6 +392,10 @@ fn named_outside(files: &[PathBuf], dirs: &BaseDirs) -> Vec<Input> {
 /// The code of a makefile, and the lines that are certainly comments. A `#` is text in a recipe, in
 /// a `define`, and within a call that is continued from the line before.
 fn split_makefile(text: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    // It may read itself.
+    if ["$(file", "${file"].iter().any(|call| memmem::find(text, call.as_bytes()).is_some()) {
+        return (text.to_vec(), Vec::new());
+    }
     let (mut code, mut comments) = (Vec::new(), Vec::new());
     let mut open_defines = 0_usize;
     let mut is_continued = false;

@@ -71,7 +71,13 @@ impl Watcher<'_> {
                 self.mark_unrecordable(reason);
             }
             self.processes.add_use(|| Use::Index);
-            self.add_other_input(Input::new(Kind::Machine, INDEX));
+            let index = Input::new(Kind::Machine, INDEX);
+            if !self.other_inputs.contains_key(&index) {
+                // With a lock that another git has left, the refresh is skipped.
+                let lock = question.dirs.portable_name(&path.with_extension("lock"));
+                self.add_other_input(Input::new(Kind::Existence, lock));
+            }
+            self.add_other_input(index);
         }
         is_refresh
     }

@@ -31,17 +31,18 @@ impl Members {
         grants
     }
 
-    /// Names the members that go with the expelled `node`. Their grants are neither saved nor
+    /// Names the members that go with the `expelled` one. Their grants are neither saved nor
     /// passed on any more, so they would look like members whose time is up.
     pub(crate) fn note_dropped(
         &self,
         signer: &dyn Signer,
-        node: NodeId,
+        expelled: NodeId,
         remaining: &Self,
     ) -> Vec<Grant> {
         let all = self.admissions.keys().copied();
         let gone = all.filter(|it| self.is_member(*it) && !remaining.is_member(*it));
-        let new = gone.clone().filter(|it| *it != node).map(|it| Note::new(Kind::Dropped, 0, it));
+        let new =
+            gone.clone().filter(|it| *it != expelled).map(|it| Note::new(Kind::Dropped, 0, it));
         // What they have said of their own expulsions goes with them too.
         let earlier =
             gone.flat_map(|by| self.signed_by(by)).filter_map(|grant| match Note::of(grant) {

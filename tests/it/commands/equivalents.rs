@@ -6,7 +6,11 @@ const COMMIT: &str = "git init -q; git add .; git -c user.name=me -c user.email=
 
 #[test]
 fn a_stamp_keeps_a_known_origin_unless_a_job_goes_by_it() {
-    for (recipe, then) in [("", Runs), ("test -e all || cat out; ", RunsInDoubt)] {
+    for (recipe, then) in [
+        ("", Runs),
+        ("test -e all || cat out; ", RunsInDoubt),
+        ("$(if $(wildcard all),,cat out;) ", RunsInDoubt),
+    ] {
         let project = Project::new();
         let rules = format!("all: out\n\t{recipe}touch all\nout: in\n\tcp in out\n");
         project.write("Makefile", &rules);
@@ -55,6 +59,7 @@ fn a_variable_in_a_comment_of_a_makefile_is_not_read() {
     let project = Project::new();
     for (rules, then) in [
         ("# EDITOR\nall: ; @true\n", Remembered),
+        ("#EDITOR\nall: ; @echo $($(subst #,,$(word 1,$(file <Makefile))))\n", Runs),
         ("define A\n# $(EDITOR)\nendef\nall: ; @echo '$(A)'\n", Runs),
         ("all:\n\t@echo '\\\n# $(EDITOR)'\n", Runs),
         ("#EDITOR\nall: ; @head -1 Makefile | cut -c2- | xargs printenv\n", Runs),

@@ -174,7 +174,16 @@ fn a_runner_may_read_keys_but_its_tests_may_not() {
 #[test]
 fn a_pass_in_a_pipe_serves_a_terminal_only_if_the_tests_cannot_tell() {
     let project = Project::new();
-    project.write("evalmesh.toml", "checks = ['sh']");
+    let settings = "checks = ['sh']
+        [[profile]]
+        programs = ['pytest']
+        runners = ['python*', 'env']
+        option_variables = ['PYTEST_ADDOPTS']
+        option_files = ['pytest.ini']
+        captures.subcommands = ['*']
+        captures.unless = ['-s', '--capture']
+        captures.unless_texts = ['def pytest_']";
+    project.write("evalmesh.toml", settings);
     let python = python();
     let runner = [python.as_str(), "-B", "pytest"];
     let in_script = ["sh", "-c", "$0 -B pytest; :", &python];
@@ -188,7 +197,8 @@ fn a_pass_in_a_pipe_serves_a_terminal_only_if_the_tests_cannot_tell() {
     ] {
         project.write("pytest", &format!("open('pytest.ini').read()\n{code}"));
         project.write("pytest.ini", &format!("[pytest]\naddopts={options}\n"));
-        project.step("in a pipe", line, Runs);
+        expect(project.run_in(&project.path(""), line).env("TERM", "xterm"), "in a pipe", Runs, 0);
+        assert!(!project.at_terminal(80, "dumb", line).0, "its tests get another TERM");
         assert_eq!(project.at_terminal(80, "xterm", line).0, is_served, "{line:?} {code}{options}");
     }
     project.write("pytest", "print(1)");

@@ -55,7 +55,9 @@ impl<'a> Cache<'a> {
 
     fn note_of_streams(&self, state: State) -> Result<Entry<'a>, EvalError> {
         let key = Key::new("piped").and(state.digest).and(self.question.variables.digest());
-        self.host.entry(PIPED_KIND, key.finish())
+        // The tests get this variable, and it is in the key only at a terminal.
+        let is_dumb = self.question.variable("TERM").is_none_or(|it| it == "dumb");
+        self.host.entry(PIPED_KIND, key.with([u8::from(is_dumb)]).finish())
     }
 }
 

@@ -45,8 +45,9 @@ impl Watcher<'_> {
                 it.origin == Some(Origin::Written)
                     && script.parent().is_some_and(|dir| path.starts_with(dir))
             };
-            let named = timed.iter().filter(|(path, _)| names.contains(&name_of(path)));
-            let sources = named.filter(|(path, it)| !is_generated(path, it)).map(|(path, _)| *path);
+            let listed = timed.iter().filter(|(path, _)| names.contains(&name_of(path)));
+            let sources =
+                listed.filter(|(path, it)| !is_generated(path, it)).map(|(path, _)| *path);
             if !sources.clone().any(|source| has_changed_since(source, script, &made)) {
                 current.scripts.insert(script);
                 current.sources.extend(sources);

@@ -111,8 +111,9 @@ impl Node {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 let work = async {
-                    let saver = node.clone();
-                    if let Err(error) = node.run_blocking(move || Ok(saver.save_refused())).await? {
+                    let writer = node.clone();
+                    if let Err(error) = node.run_blocking(move || Ok(writer.save_refused())).await?
+                    {
                         debug!(%error, "retractions are still not saved");
                     }
                     if !node.machines().await?.is_empty() {

@@ -78,7 +78,7 @@ fn a_failure_ends_the_commands_in_which_it_was_no_part() {
 #[test]
 fn failures_cross_the_border_of_an_inner_project_in_both_directions() {
     let machine = Machine::new("");
-    let inner = std::path::PathBuf::from(machine.behaves("true").path("project/inner"));
+    let inner = machine.behaves("true").path("project/inner");
     fs::create_dir(&inner).expect("made");
     fs::write(format!("{inner}/evalmesh.toml"), "").expect("written");
     // The priority is no input.
