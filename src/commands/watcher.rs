@@ -247,8 +247,6 @@ struct Derived {
     unit: UnitId,
     /// The jobs that read it.
     readers: Vec<UnitId>,
-    /// Whether a job has asked for its existence or its time.
-    is_examined: bool,
 }
 
 impl EventSink for Watcher<'_> {

@@ -2,8 +2,6 @@
 
 use std::ffi::OsString;
 
-use memchr::memmem;
-
 use super::patterns::any_matches;
 use super::profile::{Mode, Profile};
 
@@ -29,11 +27,9 @@ impl Mode {
             && variables.all(|(_, value)| self.allows_options(&value.to_string_lossy()))
     }
 
-    /// Whether a file that the command has read leaves the tool in this mode.
-    pub(crate) fn allows(&self, profile: &Profile, name: &[u8], text: &[u8]) -> bool {
-        let options = || profile.options_in_file(&String::from_utf8_lossy(text));
-        self.unless_texts.iter().all(|it| memmem::find(text, it.as_bytes()).is_none())
-            && (!any_matches(&profile.option_files, name) || self.allows_options(&options()))
+    /// Whether the text of one of the tool's `option_files` leaves it in this mode.
+    pub(crate) fn allows(&self, profile: &Profile, text: &[u8]) -> bool {
+        self.allows_options(&profile.options_in_file(&String::from_utf8_lossy(text)))
     }
 
     fn allows_options(&self, text: &str) -> bool {

@@ -85,8 +85,6 @@ pub(crate) struct Profile {
     /// Folders of installed packages, which are not the project's own files.
     pub(crate) installed: Vec<String>,
     pub(crate) caches: Vec<Cache>,
-    /// When the caller has no use for what it leaves in them, unless it also writes other files.
-    pub(crate) only_verifies: Option<Mode>,
     /// Names of files that it generates if they are missing, and that a replay never replaces.
     pub(crate) lock_files: Vec<String>,
     /// Arguments with which it does not generate them.
@@ -133,8 +131,6 @@ pub(crate) struct Mode {
     pub(super) options: Vec<String>,
     /// Arguments that it must not have, nor get from its `option_variables` or `option_files`.
     pub(super) unless: Vec<String>,
-    /// Texts that the project's code must not contain.
-    pub(crate) unless_texts: Vec<String>,
 }
 
 /// A folder that a tool keeps for itself. Its files are not inputs, and are not restored.

@@ -8,18 +8,16 @@
 //! later reads.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use walkdir::WalkDir;
 
 use super::{ChangedPath, Exposure, Watcher, exists};
-use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::Contents;
+use crate::commands::key::confinement;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Kind};
-use crate::commands::key::{confinement, variables};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
-use crate::commands::workspace::origins::Origin;
 use crate::commands::workspace::owner::Owner;
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
@@ -121,9 +119,6 @@ impl Watcher<'_> {
                 writers = Some(Vec::new());
             }
             Change::Write if !exists(&path) => writers = Some(Vec::new()),
-            Change::SetTimes if writers.is_none() && self.renews_stamp(&path) => {
-                writers = Some(Vec::new());
-            }
             Change::Write | Change::SetAttributes | Change::SetTimes | Change::SetOfLink => {}
             Change::Rename { to } => {
                 let Some(to) = self.resolve(to, false) else { return };
@@ -139,37 +134,6 @@ impl Watcher<'_> {
             writers.extend((!writers.contains(&unit)).then_some(unit));
             self.writers.insert(path, writers);
         }
-    }
-
-    /// Whether a job touches an empty file that a job has made. Nothing of the old one is left,
-    /// unless a job has gone by it to skip some work.
-    fn renews_stamp(&self, path: &Path) -> bool {
-        let target = self.derived.get(path).filter(|it| !it.is_in_cache && !it.is_examined);
-        target.is_some_and(|it| matches!(it.origin, Some(Origin::Built(_))))
-            && self.processes.tool().is_none()
-            && fs::metadata(path).is_ok_and(|it| it.len() == 0)
-            && self.runs_whole_recipes()
-    }
-
-    /// Whether the current job's build tool stops at errors, and does not itself look for files to
-    /// decide what a recipe does.
-    fn runs_whole_recipes(&self) -> bool {
-        let tools: Vec<_> = self.processes.tools(self.processes.unit()).collect();
-        let ignores_errors = |arg: &String| match arg.strip_prefix("--") {
-            Some(long) => long.starts_with("ig"),
-            None => arg.starts_with('-') && arg.contains('i'),
-        };
-        let looks_for_files = |script: &PathBuf| {
-            let Ok(text) = fs::read(script) else { return true };
-            ["wildcard", "realpath"].iter().any(|call| variables::has_word(&text, call))
-        };
-        let is_script = |path: &&PathBuf| {
-            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-            tools.iter().any(|tool| any_matches(&tool.build.scripts, name)) && path.is_file()
-        };
-        !tools.is_empty()
-            && !tools.iter().flat_map(|tool| &tool.args).any(ignores_errors)
-            && !self.accessed.keys().filter(is_script).any(looks_for_files)
     }
 
     /// Returns `true` if the kernel will reject a change. The cause then becomes an input, because

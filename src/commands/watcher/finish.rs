@@ -163,9 +163,6 @@ impl Watcher<'_> {
         let code = outside.filter(|path| !self.rules.is_installed(path) && path.is_file());
         let foreign = git::in_other_checkout(&dirs.workspace, code);
         let doubt = foreign.map(|path| Doubt::OtherCheckout(path.display().to_string())).or(doubt);
-        if changes.is_empty() && self.only_verifies(&read) {
-            self.needed_cache_files.clear();
-        }
         let mut left = self.left_behind(&written, doubt.is_some());
         let has_run_own_code = self.has_run_own_code();
         left.extend(self.replay_conditions(has_run_own_code));

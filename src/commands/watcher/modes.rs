@@ -1,7 +1,7 @@
 //! Finds out whether a command has kept to a [`Mode`] of its tool.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Watcher;
 use crate::commands::config::patterns::any_matches;
@@ -40,17 +40,6 @@ impl<'a> Capture<'a> {
 }
 
 impl Watcher<'_> {
-    /// Whether the command is a tool in the mode `only_verifies`.
-    pub(super) fn only_verifies(&self, read: &BTreeSet<PathBuf>) -> bool {
-        let question = self.question;
-        let Some((program, args)) = question.argv.split_first() else { return false };
-        question.project.profiles().of(&[program], args).into_iter().any(|(profile, args)| {
-            profile.only_verifies.as_ref().is_some_and(|mode| {
-                mode.is_given(profile, args, &question.env) && self.files_allow(profile, mode, read)
-            })
-        })
-    }
-
     /// Whether the command is a check whose tests cannot tell a terminal from a pipe.
     pub(super) fn is_captured(&self, read: &BTreeSet<PathBuf>) -> bool {
         let Capture { runner, executables, has_script } = &self.processes.capture;
@@ -62,22 +51,11 @@ impl Watcher<'_> {
             && self.question.part.is_none()
             && !has_script
             && executables.iter().all(is_runner)
-            && self.files_allow(runner, mode, read)
+            && read.iter().all(|path| is_allowed_by_file(runner, mode, path))
     }
+}
 
-    /// Whether none of the files that were read rules a mode out, installed software aside.
-    fn files_allow(&self, profile: &Profile, mode: &Mode, read: &BTreeSet<PathBuf>) -> bool {
-        let install_dirs = self.question.install_dirs();
-        read.iter().all(|path| {
-            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-            let is_installed = || {
-                let is_outside = !path.starts_with(&self.question.dirs.workspace);
-                self.rules.is_installed(path)
-                    || is_outside && install_dirs.iter().any(|dir| path.starts_with(dir))
-            };
-            let counts = any_matches(&profile.option_files, name)
-                || !mode.unless_texts.is_empty() && !is_installed();
-            !counts || read_searched_text(path).is_none_or(|it| mode.allows(profile, name, &it))
-        })
-    }
+fn is_allowed_by_file(profile: &Profile, mode: &Mode, path: &Path) -> bool {
+    !any_matches(&profile.option_files, path.file_name().unwrap_or_default().as_encoded_bytes())
+        || read_searched_text(path).is_none_or(|text| mode.allows(profile, &text))
 }

@@ -261,21 +261,13 @@ impl Watcher<'_> {
         if self.stat.is_file(path) && !self.derived.contains_key(path) {
             let version = Version::of_entry(&self.stat.of(path));
             let origin = self.origins.of(path);
-            let derived = Derived {
-                origin,
-                version,
-                is_in_cache,
-                unit,
-                readers: Vec::new(),
-                is_examined: false,
-            };
+            let derived = Derived { origin, version, is_in_cache, unit, readers: Vec::new() };
             self.derived.insert(path.to_owned(), derived);
         }
-        let is_job = self.processes.tool().is_none();
-        let Some(derived) = self.derived.get_mut(path).filter(|_| is_job) else { return };
-        if exposure < Exposure::Content {
-            derived.is_examined = true;
-        } else if derived.readers.last() != Some(&unit) {
+        let is_read_by_job = exposure == Exposure::Content && self.processes.tool().is_none();
+        if let Some(derived) = self.derived.get_mut(path).filter(|_| is_read_by_job)
+            && derived.readers.last() != Some(&unit)
+        {
             derived.readers.push(unit);
         }
     }

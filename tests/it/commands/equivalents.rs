@@ -5,19 +5,13 @@ use super::*;
 const COMMIT: &str = "git init -q; git add .; git -c user.name=me -c user.email=me commit -qm all";
 
 #[test]
-fn a_stamp_keeps_a_known_origin_unless_a_job_goes_by_it() {
-    for (recipe, then) in [
-        ("", Runs),
-        ("test -e all || cat out; ", RunsInDoubt),
-        ("$(if $(wildcard all),,cat out;) ", RunsInDoubt),
-    ] {
-        let project = Project::new();
-        let rules = format!("all: out\n\t{recipe}touch all\nout: in\n\tcp in out\n");
-        project.write("Makefile", &rules);
-        for (content, then) in [(1, Runs), (2, then), (3, then)] {
-            project.by_hand(&format!("sleep 0.05; echo {content} > in"));
-            project.step(recipe, &["make"], then);
-        }
+fn a_stamp_whose_job_may_have_skipped_work_has_no_origin() {
+    let project = Project::new();
+    let rules = "all: out\n\t$(if $(wildcard all),,cat out;) touch all\nout: in\n\tcp in out\n";
+    project.write("Makefile", rules);
+    for (content, then) in [(1, Runs), (2, RunsInDoubt), (3, RunsInDoubt)] {
+        project.by_hand(&format!("sleep 0.05; echo {content} > in"));
+        project.step("after an edit", &["make"], then);
     }
 }
 
@@ -117,27 +111,6 @@ fn a_walk_through_git_depends_on_the_names_that_it_looks_for() {
     project.script("a commit", "./gofmt", Remembered);
     project.by_hand("git branch fix.go");
     project.script("a branch that looks like a source", "./gofmt", Runs);
-}
-
-#[test]
-fn a_build_of_a_go_library_needs_no_cache() {
-    let project = Project::new();
-    project.write("go", "#!/bin/sh\n. ./source; echo > $GOCACHE/entry\n");
-    project.by_hand("chmod +x go; mkdir ../cache");
-    for (source, line, then) in [
-        (":", ["./go", "build", "./..."], Remembered),
-        (":", ["./go", "build", "-v"], Runs),
-        (":", ["./go", "list", "-export"], Runs),
-        ("# import \"C\"", ["./go", "build", "./..."], Runs),
-        ("echo > app", ["./go", "build", "./..."], Runs),
-    ] {
-        project.write("source", source);
-        for then in [Runs, then] {
-            project.by_hand("rm -f ../cache/entry");
-            let mut command = project.run_in(&project.path(""), &line);
-            expect(command.env("GOCACHE", project.folder.path("cache")), source, then, 0);
-        }
-    }
 }
 
 #[test]

@@ -181,25 +181,23 @@ fn a_pass_in_a_pipe_serves_a_terminal_only_if_the_tests_cannot_tell() {
         option_variables = ['PYTEST_ADDOPTS']
         option_files = ['pytest.ini']
         captures.subcommands = ['*']
-        captures.unless = ['-s', '--capture']
-        captures.unless_texts = ['def pytest_']";
+        captures.unless = ['-s', '--capture']";
     project.write("evalmesh.toml", settings);
     let python = python();
     let runner = [python.as_str(), "-B", "pytest"];
     let in_script = ["sh", "-c", "$0 -B pytest; :", &python];
-    for (line, code, options, is_served) in [
-        (&runner[..], "", "-q", true),
-        (&runner, "", "-qs", false),
-        (&[&python, "-B", "pytest", "--capture=sys"], "", "", false),
-        (&["env", "PYTEST_ADDOPTS=-s", &python, "-B", "pytest"], "", "", false),
-        (&runner, "def pytest_configure(): pass", "", false),
-        (&in_script, "", "", false),
+    for (line, options, is_served) in [
+        (&runner[..], "-q", true),
+        (&runner, "-qs", false),
+        (&[&python, "-B", "pytest", "--capture=sys"], "", false),
+        (&["env", "PYTEST_ADDOPTS=-s", &python, "-B", "pytest"], "", false),
+        (&in_script, "", false),
     ] {
-        project.write("pytest", &format!("open('pytest.ini').read()\n{code}"));
+        project.write("pytest", "open('pytest.ini').read()");
         project.write("pytest.ini", &format!("[pytest]\naddopts={options}\n"));
         expect(project.run_in(&project.path(""), line).env("TERM", "xterm"), "in a pipe", Runs, 0);
         assert!(!project.at_terminal(80, "dumb", line).0, "its tests get another TERM");
-        assert_eq!(project.at_terminal(80, "xterm", line).0, is_served, "{line:?} {code}{options}");
+        assert_eq!(project.at_terminal(80, "xterm", line).0, is_served, "{line:?} {options}");
     }
     project.write("pytest", "print(1)");
     assert!(!project.at_terminal(80, "xterm", &runner).0);
