@@ -255,7 +255,7 @@ impl Node {
         };
         let held = self.run_blocking(find).await?;
         if !self.is_in_fleet() || held.iter().any(Record::stays_local) {
-            return self.retract_all(held.iter().map(answer_key).collect(), false).await.map(drop);
+            return self.retract_answers(held.iter().map(answer_key).collect(), false).await;
         }
         let until = held.iter().map(|it| it.observed_at).fold(self.unix_micros(), u64::max);
         self.issue_retractions(move |node| {
@@ -358,6 +358,16 @@ impl Node {
             Ok(ids)
         };
         let ids = self.run_blocking(erase).await?;
+        self.retract_answers(found, may_sign).await?;
+        Ok(ids)
+    }
+
+    /// The part of [`Self::retract_all`] that leaves command lines and their statistics alone.
+    async fn retract_answers(
+        &self,
+        found: Vec<AnswerKey>,
+        may_sign: bool,
+    ) -> Result<(), EvalError> {
         // If this clock is ahead, members date their next answer just after the signed retraction.
         // That must also be after the one in the ledger.
         let now = self.unix_micros();
@@ -384,7 +394,7 @@ impl Node {
             // The fabric, the node's protocol state machine, tells the peers.
             self.tell_fabric(Input::Retracted(unsigned)).await?;
         }
-        saved.map(|()| ids).map_err(ledger_error)
+        saved.map_err(ledger_error)
     }
 
     /// Signs, stores and spreads the retractions of those answers for which this node may. Returns
