@@ -53,10 +53,15 @@ async fn narrower_accept(node: &Host, data_dir: &Path) -> Option<Accept> {
             Accept::Only([].into())
         }
     };
+    // An old node cannot tell, and the next call reports one that has failed.
     let running = node.call(calls::accept_setting()).await.ok()?;
-    is_wider(&running, &wanted).then_some(wanted)
+    if !is_wider(&running, &wanted) || is_alone(node).await {
+        return None;
+    }
+    Some(wanted)
 }
 
+/// Such a node has nobody to believe, whatever its setting is.
 async fn is_alone(node: &Host) -> bool {
     node.status().await.is_ok_and(|it| it.fleet.is_none())
 }

@@ -192,3 +192,11 @@ fn forget_ends_a_command_in_which_it_was_no_part() {
     assert!(!machine.has_passed(&SUITE));
     assert!(machine.run(&SUITE).is_cached() && machine.has_passed(&SUITE));
 }
+
+#[test]
+fn a_node_without_a_fleet_needs_no_restart_when_accept_was_narrowed() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("true").test(&[]).is_cached());
+    fs::write(machine.path("data/config.toml"), "accept = 'own'").expect("written");
+    machine.ok(&["api"]);
+}
