@@ -1,8 +1,12 @@
 //! Compiled programs from an HTTPS server, which is Python's, with a certificate made by OpenSSL.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::process::{Child, Stdio};
+
+use evalmesh::evaluator::wasm::{Fetch, Https, Miss};
+use evalmesh::id::Digest;
 
 use crate::cli::{Folder, evalmesh, guest, text};
 use crate::support;
@@ -89,4 +93,53 @@ fn a_place_needs_signers_and_an_address_needs_tls() {
         let said = text(&output.stderr);
         assert!(!output.status.success() && said.contains(expected), "{said}");
     }
+}
+
+fn listen() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("bound").to_string();
+    (listener, address)
+}
+
+/// Answers one lookup with this status. Returns the request line.
+fn answer(listener: &TcpListener, client: &Https, status: &str) -> String {
+    std::thread::scope(|scope| {
+        scope.spawn(|| client.fetch(&Digest::of(b"x")));
+        let (mut stream, _) = listener.accept().expect("a client");
+        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\n\r\n");
+        stream.write_all(response.as_bytes()).expect("sent");
+        head[0].clone()
+    })
+}
+
+#[test]
+fn the_name_of_a_file_goes_before_the_query_of_its_address() {
+    let (listener, address) = listen();
+    for (rest, expected) in [
+        ("/code/?sig=a%2Fb&dir=c/", "/code/NAME.bin?sig=a%2Fb&dir=c/"),
+        ("?user=a@b", "/NAME.bin?user=a@b"),
+        ("/code#part?x", "/code/NAME.bin"),
+    ] {
+        let client = Https::new(&format!("HTTP://{address}{rest}")).expect("an address");
+        let expected = expected.replace("NAME", &Digest::of(b"x").to_string());
+        assert_eq!(answer(&listener, &client, "200 OK"), format!("GET {expected} HTTP/1.1"));
+    }
+}
+
+#[test]
+fn a_server_that_stalls_or_asks_for_a_pause_is_left_alone() {
+    let (listener, address) = listen();
+    let client = || Https::new(&format!("http://{address}")).expect("an address");
+    let busy = client();
+    answer(&listener, &busy, "429 Busy\r\nRetry-After: 200");
+    assert_eq!(busy.fetch(&Digest::of(b"y")), Err(Miss::Server));
+
+    let stalled = client();
+    for program in [b"a", b"b", b"c"] {
+        assert_eq!(stalled.fetch(&Digest::of(program)), Err(Miss::Transport));
+    }
+    listener.set_nonblocking(true).expect("set");
+    assert_eq!(listener.incoming().map_while(Result::ok).count(), 1);
 }

@@ -3,28 +3,48 @@
 //! The caller verifies each file's signature, so TLS is only needed for privacy: the requested
 //! digests reveal which programs a node runs. Therefore plain HTTP is allowed only to the loopback
 //! interface, and redirects are not followed. Every failure is a cache [`Miss`], after which the
-//! node compiles the program itself.
+//! node compiles the program itself. After a slow failure, the server is not asked for a while.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ureq::http::Uri;
 use ureq::tls::TlsConfig;
 
 use super::cache_report::Miss;
 use super::remote_cache::{Fetch, file_name, read_bounded};
 use crate::certificates::root_certificates;
+use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::Digest;
 
 /// Time for one request: plenty for 40 MB within a data centre.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time to connect. If the server is down the program is compiled instead.
+/// Time to look up the host, and to connect. If the server is down the program is compiled instead.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a server may send nothing.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// A failure that takes this long starts a pause. After a quicker one, asking again costs little.
+const SLOW_FAILURE: Duration = Duration::from_secs(1);
+/// The pause after a slow failure, and the longest one that a server can ask for.
+const PAUSE: Duration = Duration::from_mins(5);
 
 /// A client for a server that holds wasm programs compiled to native code, as signed files.
 #[derive(Debug, Clone)]
 pub struct Https {
-    /// The base URL, without a trailing slash.
+    /// The base URL up to the end of its path, without a trailing slash.
     base: String,
+    /// The query of the base URL with its `?`, or nothing.
+    query: String,
     client: ureq::Agent,
+    pause: Arc<Mutex<Option<Pause>>>,
+}
+
+/// A time in which the server is not asked, and every lookup fails as the last one did.
+#[derive(Debug, Clone, Copy)]
+struct Pause {
+    since: Stopwatch,
+    length: Duration,
+    cause: Miss,
 }
 
 /// A base URL that is neither HTTPS nor HTTP to an explicit port on the loopback interface.
@@ -36,15 +56,14 @@ impl Https {
     /// Creates a client for the files below this base URL. It trusts the certificates in the file
     /// that `SSL_CERT_FILE` names, or else Mozilla's root certificates.
     pub fn new(base: &str) -> Result<Self, AddressError> {
-        let base = base.trim_end_matches('/');
-        let loopback_prefixes = ["http://127.0.0.1:", "http://[::1]:", "http://localhost:"];
-        // In `http://localhost:80@example.org`, the part before `@` is a user name and password.
-        let has_user = base.split('/').nth(2).is_some_and(|authority| authority.contains('@'));
-        let is_loopback =
-            !has_user && loopback_prefixes.iter().any(|prefix| base.starts_with(prefix));
-        let is_url = base.parse::<ureq::http::Uri>().is_ok_and(|url| url.host().is_some());
-        if !is_url || !base.starts_with("https://") && !is_loopback {
-            return Err(AddressError(base.to_owned()));
+        let invalid = || AddressError(base.to_owned());
+        let url: Uri = base.parse().map_err(|_| invalid())?;
+        let (scheme, authority) = url.scheme_str().zip(url.authority()).ok_or_else(invalid)?;
+        let host = authority.host().to_ascii_lowercase();
+        let is_loopback = matches!(&*host, "127.0.0.1" | "[::1]" | "localhost");
+        let may_be_plain = is_loopback && authority.port().is_some();
+        if host.is_empty() || !(scheme == "https" || scheme == "http" && may_be_plain) {
+            return Err(invalid());
         }
         // A proxy is another machine: it cannot reach this one's loopback interface.
         let proxy = if is_loopback { None } else { ureq::Proxy::try_from_env() };
@@ -53,16 +72,28 @@ impl Https {
             .tls_config(TlsConfig::builder().root_certs(root_certificates()).build())
             .timeout_global(Some(REQUEST_TIMEOUT))
             .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_resolve(Some(CONNECT_TIMEOUT))
+            .timeout_per_read(Some(READ_TIMEOUT))
             .max_redirects(0)
             .http_status_as_error(false)
             .build();
-        Ok(Self { base: base.to_owned(), client: config.into() })
+        Ok(Self {
+            base: format!("{scheme}://{authority}{}", url.path().trim_end_matches('/')),
+            query: url.query().map(|query| format!("?{query}")).unwrap_or_default(),
+            client: config.into(),
+            pause: Arc::default(),
+        })
     }
-}
 
-impl Fetch for Https {
-    fn fetch(&self, name: &Digest) -> Result<Vec<u8>, Miss> {
-        let response = self.client.get(format!("{}/{}", self.base, file_name(name))).call();
+    fn start_pause(&self, length: Duration, cause: Miss) {
+        tracing::warn!(%cause, ?length, "a server of compiled programs is not asked for a while");
+        let pause = Pause { since: Stopwatch::start(), length, cause };
+        *self.pause.lock().unwrap_or_else(PoisonError::into_inner) = Some(pause);
+    }
+
+    fn request(&self, name: &Digest) -> Result<Vec<u8>, Miss> {
+        let url = format!("{}/{}{}", self.base, file_name(name), self.query);
+        let response = self.client.get(url).call();
         let mut response = response.map_err(|error| {
             tracing::warn!(%error, "a server of compiled programs cannot be reached");
             Miss::Transport
@@ -73,8 +104,36 @@ impl Fetch for Https {
                 .map_err(|_| Miss::Transport)?
                 .ok_or(Miss::TooLarge),
             404 | 410 => Err(Miss::Absent),
+            429 | 503 => {
+                if let Some(value) = response.headers().get("retry-after") {
+                    // The header's other form is a date, which gets the longest pause.
+                    let seconds = value.to_str().unwrap_or_default().parse();
+                    let length = seconds.map_or(PAUSE, Duration::from_secs);
+                    self.start_pause(length.min(PAUSE), Miss::Server);
+                }
+                Err(Miss::Server)
+            }
             _ => Err(Miss::Server),
         }
+    }
+}
+
+impl Fetch for Https {
+    fn fetch(&self, name: &Digest) -> Result<Vec<u8>, Miss> {
+        let pause = *self.pause.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(pause) = pause
+            && pause.since.elapsed() < pause.length
+        {
+            return Err(pause.cause);
+        }
+        let started = Stopwatch::start();
+        let fetched = self.request(name);
+        if let Err(cause @ (Miss::Transport | Miss::Server)) = fetched
+            && started.elapsed() >= SLOW_FAILURE
+        {
+            self.start_pause(PAUSE, cause);
+        }
+        fetched
     }
 }
 
@@ -118,8 +177,10 @@ mod tests {
             b"HTTP/1.1 200 OK\r\nContent-Length: 400\r\nConnection: close\r\n\r\nbroken off",
             b"not HTTP",
         ]);
-        let (source, name) = (Https::new(&base).unwrap(), Digest::of(b"x"));
-        let found: Vec<_> = (0..6).map(|_| source.fetch(&name)).collect();
+        // A client of its own for each response, so that none starts a pause for the next.
+        let source = || Https::new(&base).unwrap();
+        let name = Digest::of(b"x");
+        let found: Vec<_> = (0..6).map(|_| source().fetch(&name)).collect();
         let transport = || Err(Miss::Transport);
         let expected = [
             Ok(b"copy".to_vec()),
@@ -135,7 +196,7 @@ mod tests {
             received.iter().all(|line| *line == format!("GET /copies/{name}.bin HTTP/1.1")),
             "{received:?}"
         );
-        assert_eq!(source.fetch(&name), transport(), "the server has ended");
+        assert_eq!(source().fetch(&name), transport(), "the server has ended");
     }
 
     #[test]
