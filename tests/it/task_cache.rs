@@ -4,6 +4,9 @@
 mod backend;
 #[cfg(target_os = "linux")]
 mod casd;
+// The feature brings tokio's paused clock.
+#[cfg(feature = "sim")]
+mod faults;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -13,22 +13,22 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::Instant;
 
 use super::backend::{Backend, BlobId};
 use super::error::TaskError;
 use super::outputs::{Blobs, Source, finalize_hex};
+use super::progress::Progress;
 use crate::build_cache::store::actions::MAX_IN_MEMORY_BYTES;
 
 /// How many blobs are uploaded or downloaded concurrently.
 pub(super) const CONCURRENT_TRANSFERS: usize = 16;
-/// Maximum size of one chunk of an upload.
-const CHUNK_BYTES: u64 = 512 * 1024;
+/// Maximum size of one chunk of an upload. It is small, so that a slow link shows progress.
+const CHUNK_BYTES: u64 = 128 * 1024;
 /// Maximum number of blobs in one query for those that are missing.
 const BLOBS_PER_QUERY: usize = 10_000;
 /// The pauses before the second and third attempt of an operation.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(400)];
-/// An operation that has taken this long is not repeated, so that timeouts do not add up.
+/// An operation without progress for this long is not repeated, so that timeouts do not add up.
 const RETRY_WINDOW: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
@@ -76,8 +76,15 @@ impl Client {
 
     async fn upload(&self, digest: api::Digest, source: Source) -> Result<(), TaskError> {
         let blob = BlobId::parse(&digest)?;
-        with_retries(|| async { self.0.put_blob(blob.clone(), read(&blob, &source).await?).await })
-            .await
+        let mut retries = Retries::new();
+        loop {
+            let progress = retries.progress.clone();
+            let content = read(&blob, &source).await?.inspect(move |_| progress.advance());
+            match self.0.put_blob(blob.clone(), content.boxed()).await {
+                Ok(()) => return Ok(()),
+                Err(error) => retries.pause_or_fail(error).await?,
+            }
+        }
     }
 
     /// Downloads a blob to `writer` and verifies it. `path` is used only in error messages.
@@ -104,6 +111,7 @@ impl Client {
                     continue;
                 }
             };
+            retries.progress.advance();
             // After a retry, the start of the blob is written already.
             let known = usize::try_from(written - received).unwrap_or(usize::MAX);
             let new = chunk.get(known..).unwrap_or_default();
@@ -180,18 +188,18 @@ where
 /// The attempts that one operation has left.
 struct Retries {
     pauses: std::slice::Iter<'static, Duration>,
-    started: Instant,
+    progress: Progress,
 }
 
 impl Retries {
     fn new() -> Self {
-        Self { pauses: RETRY_PAUSES.iter(), started: Instant::now() }
+        Self { pauses: RETRY_PAUSES.iter(), progress: Progress::start() }
     }
 
     /// Waits until the next attempt is due, or returns the error if there is none.
     async fn pause_or_fail(&mut self, error: TaskError) -> Result<(), TaskError> {
         let may_pass = matches!(error, TaskError::Unavailable(_));
-        match self.pauses.next().filter(|_| may_pass && self.started.elapsed() < RETRY_WINDOW) {
+        match self.pauses.next().filter(|_| may_pass && self.progress.idle_time() < RETRY_WINDOW) {
             Some(pause) => {
                 tracing::debug!(%error, "an operation of the task cache is repeated");
                 tokio::time::sleep(*pause).await;

@@ -12,10 +12,12 @@ pub enum TaskError {
     /// The cache is unreachable, timed out, or is full.
     #[error("the cache is not available: {0}")]
     Unavailable(String),
-    /// The cache rejects the token, or lacks a required feature.
+    /// The cache rejects the token or the request, lacks a required feature, or is not trusted.
+    /// Another attempt would fail too.
     #[error("the cache refuses the request: {0}")]
     Refused(String),
-    /// A result exists, but the blob with this hash, which it refers to, does not.
+    /// A result exists, but the blob with this hash, which it refers to, does not. Caches evict
+    /// blobs, so treat this as a miss: run the task and store it again.
     #[error("the cache has a result, but not its content {0}")]
     Missing(String),
     /// A download does not match its digest, or a file changed while it was uploaded.
@@ -48,7 +50,7 @@ impl TaskError {
     /// the workspace, the stored result or the caller.
     #[must_use]
     pub fn degrades(&self) -> bool {
-        matches!(self, Self::Unavailable(_) | Self::Refused(_))
+        matches!(self, Self::Unavailable(_) | Self::Refused(_) | Self::Missing(_))
     }
 
     /// Returns a function for `map_err` that adds the operation and the path to an I/O error.
@@ -60,16 +62,25 @@ impl TaskError {
 
 impl From<tonic::Status> for TaskError {
     fn from(status: tonic::Status) -> Self {
-        use tonic::Code::{FailedPrecondition, PermissionDenied, Unauthenticated, Unimplemented};
         let cause = root_cause(&status).filter(|cause| !status.message().contains(cause));
         let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
         let text = format!("{}: {}{cause}", status.code(), status.message());
-        match status.code() {
-            FailedPrecondition | PermissionDenied | Unauthenticated | Unimplemented => {
-                Self::Refused(text)
-            }
-            _ => Self::Unavailable(text),
-        }
+        if is_transient(&status) { Self::Unavailable(text) } else { Self::Refused(text) }
+    }
+}
+
+/// Whether the same request may succeed later. tonic reports a broken connection as `Cancelled`,
+/// `Internal` or `Unknown`, too.
+pub(super) fn is_transient(status: &tonic::Status) -> bool {
+    use tonic::Code::*;
+    // This is how TLS reports a certificate that is not trusted, or a server without TLS.
+    let is_tls_error = std::iter::successors(status.source(), |cause| (*cause).source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|error| error.kind() == io::ErrorKind::InvalidData);
+    match status.code() {
+        Aborted | DeadlineExceeded | ResourceExhausted => true,
+        Cancelled | Internal | Unavailable | Unknown => !is_tls_error,
+        _ => false,
     }
 }
 

@@ -18,7 +18,7 @@
 //!     cache.restore(&hit).await.map(|()| Some(hit))
 //! };
 //! let restored = match restored.await {
-//!     // `degrades`: the cache is unreachable or refuses, so the build continues without it.
+//!     // `degrades`: the cache is unreachable, refuses, or has evicted an output.
 //!     Err(error) if error.degrades() => None,
 //!     restored => restored?,
 //! };
@@ -41,6 +41,7 @@ mod backend;
 mod client;
 mod error;
 mod outputs;
+mod progress;
 mod remote;
 mod restore;
 #[cfg(all(test, unix))]
@@ -186,14 +187,19 @@ impl TaskCache {
         if matches!(self.policy, Policy::WriteOnly | Policy::Disabled) {
             return Ok(None);
         }
-        let digest = outputs::digest(task);
-        let key = digest.hash.clone();
-        let Some(result) = self.client.get_result(digest).await? else {
-            return match self.policy {
+        match self.read_result(task).await {
+            Ok(None) | Err(TaskError::Missing(_)) => match self.policy {
                 Policy::Replay => Err(TaskError::NotStored),
                 _ => Ok(None),
-            };
-        };
+            },
+            found => found,
+        }
+    }
+
+    async fn read_result(&self, task: &[u8]) -> Result<Option<TaskHit>, TaskError> {
+        let digest = outputs::digest(task);
+        let key = digest.hash.clone();
+        let Some(result) = self.client.get_result(digest).await? else { return Ok(None) };
         let stdout = self.read_stdio(&result.stdout_raw, result.stdout_digest.as_ref()).await?;
         let stderr = self.read_stdio(&result.stderr_raw, result.stderr_digest.as_ref()).await?;
         let duration = super::store::actions::duration(&result);
@@ -252,7 +258,8 @@ impl TaskCache {
     }
 
     /// Writes the outputs of a result into the workspace, replacing what is at their paths. On
-    /// failure the old outputs stay.
+    /// failure the old outputs stay. If an output was evicted, the error is [`TaskError::Missing`],
+    /// or [`TaskError::NotStored`] with the policy `Replay`.
     pub async fn restore(&self, hit: &TaskHit) -> Result<(), TaskError> {
         let result = &hit.result;
         let paths = hit.outputs().map(str::to_owned).collect();
@@ -261,7 +268,12 @@ impl TaskCache {
         if outputs::have_same_outputs(&existing.result, result) {
             return Ok(());
         }
-        restore::restore(&self.client, &self.workspace, result, existing.contents).await
+        match restore::restore(&self.client, &self.workspace, result, existing.contents).await {
+            Err(TaskError::Missing(_)) if matches!(self.policy, Policy::Replay) => {
+                Err(TaskError::NotStored)
+            }
+            restored => restored,
+        }
     }
 
     /// Hashes what the workspace currently has at these paths.

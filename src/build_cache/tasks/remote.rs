@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bazel_remote_apis::build::bazel::remote::execution::v2 as api;
 use bazel_remote_apis::google::bytestream::byte_stream_client::ByteStreamClient;
-use bazel_remote_apis::google::bytestream::{ReadRequest, WriteRequest};
+use bazel_remote_apis::google::bytestream::{ReadRequest, ReadResponse, WriteRequest};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
@@ -18,13 +18,14 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::codegen::{Service, StdError, http};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 use self::api::action_cache_client::ActionCacheClient;
 use self::api::capabilities_client::CapabilitiesClient;
 use self::api::content_addressable_storage_client::ContentAddressableStorageClient;
 use super::backend::{Backend, BlobId};
-use super::error::{TaskError, with_cause};
+use super::error::{TaskError, is_transient, with_cause};
+use super::progress::Progress;
 use crate::build_cache::grpc::{DigestFunction, GrpcHandler, MAX_MESSAGE_BYTES};
 use crate::build_cache::tokens::Rights;
 use crate::id::Digest;
@@ -33,6 +34,9 @@ use crate::id::Digest;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a server may take for a unary response, or for the next message of a download.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a server may take to accept the next message of an upload, or to respond after the last
+/// one. That includes the time to send what is buffered.
+const UPLOAD_TIMEOUT: Duration = Duration::from_mins(1);
 /// The interval and the timeout of HTTP/2 keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
@@ -179,19 +183,16 @@ impl Backend for Grpc {
     fn get_blob(&self, blob: BlobId) -> BoxStream<'_, Result<Bytes, TaskError>> {
         let request = ReadRequest { resource_name: self.resource("", &blob), ..Default::default() };
         let client = ByteStreamClient::new(self.connection.clone());
-        let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let started = stream::once(async move { receive(client.read(request)).await });
-        let chunks = started.map_ok(|messages| {
-            stream::try_unfold(messages, |mut messages| async move {
-                let message = with_timeout(messages.message()).await?;
-                Ok(message.map(|message| (Bytes::from(message.data), messages)))
-            })
+        let client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let download = Download { client, request, messages: None, received: 0 };
+        let chunks = stream::try_unfold(download, |mut download| async move {
+            Ok(download.next_chunk().await?.map(|chunk| (chunk, download)))
         });
         let missing = move |status: Status| match status.code() {
             Code::NotFound => TaskError::Missing(blob.hash().to_owned()),
             _ => status.into(),
         };
-        chunks.try_flatten().map_err(missing).boxed()
+        chunks.map_err(missing).boxed()
     }
 
     fn put_blob(
@@ -203,7 +204,10 @@ impl Backend for Grpc {
         // A request stream cannot yield errors. It ends instead, before the write is finished.
         let failure = Arc::<Mutex<Option<TaskError>>>::default();
         let (failed, size) = (Arc::clone(&failure), blob.size());
+        let progress = Progress::start();
+        let sent = progress.clone();
         let messages = content.scan(0_u64, move |offset, chunk| {
+            sent.advance();
             let fail = |error| *failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
             ready(chunk.map_err(fail).ok().map(|chunk| {
                 let (resource_name, write_offset) = (name.clone(), offset.cast_signed());
@@ -215,9 +219,14 @@ impl Backend for Grpc {
         let (messages, mut client) =
             (Upload(messages.boxed()), ByteStreamClient::new(self.connection.clone()));
         Box::pin(async move {
-            let written = client.write(messages).await;
+            let written = tokio::select! {
+                written = client.write(messages) => written.map(|it| it.get_ref().committed_size),
+                () = progress.stalled(UPLOAD_TIMEOUT) => {
+                    Err(Status::deadline_exceeded("the upload has stalled"))
+                }
+            };
             let failure = failure.lock().unwrap_or_else(PoisonError::into_inner).take();
-            failure.map_or_else(|| Ok(written.map(drop)?), Err)
+            failure.map_or_else(|| check_upload(written, size), Err)
         })
     }
 }
@@ -231,6 +240,49 @@ impl Grpc {
     fn resource(&self, upload: &str, blob: &BlobId) -> String {
         let slash = if self.instance.is_empty() { "" } else { "/" };
         format!("{}{slash}{upload}blobs/{}/{}", self.instance, blob.hash(), blob.size())
+    }
+}
+
+/// A download that continues where it broke off, as long as each call brings new bytes.
+struct Download {
+    client: ByteStreamClient<Connection>,
+    /// The request of the current call.
+    request: ReadRequest,
+    messages: Option<Streaming<ReadResponse>>,
+    /// The bytes of all calls.
+    received: u64,
+}
+
+impl Download {
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            let Some(messages) = &mut self.messages else {
+                self.request.read_offset = self.received.cast_signed();
+                self.messages = Some(receive(self.client.read(self.request.clone())).await?);
+                continue;
+            };
+            let has_advanced = self.received.cast_signed() > self.request.read_offset;
+            match with_timeout(messages.message()).await {
+                Ok(Some(message)) => {
+                    self.received += message.data.len() as u64;
+                    return Ok(Some(message.data.into()));
+                }
+                Ok(None) => return Ok(None),
+                Err(status) if has_advanced && is_transient(&status) => self.messages = None,
+                Err(status) => return Err(status),
+            }
+        }
+    }
+}
+
+/// Fails unless the server has all `size` bytes. A write may succeed with only a part committed.
+fn check_upload(committed: Result<i64, Status>, size: u64) -> Result<(), TaskError> {
+    match committed {
+        // -1 and `AlreadyExists` say that another client was faster.
+        Ok(len) if len == size.cast_signed() || len == -1 => Ok(()),
+        Err(status) if status.code() == Code::AlreadyExists => Ok(()),
+        Ok(len) => Err(TaskError::Unavailable(format!("it has stored {len} of {size} bytes"))),
+        Err(status) => Err(status.into()),
     }
 }
 

@@ -85,7 +85,7 @@ async fn a_result_is_restored_whole_and_in_the_workspace_or_not_at_all() {
     assert!(matches!(error, TaskError::Outside(_)), "{error}");
     let error = restored(&cache, &[new], of_files(&[("a", new), ("b", b"gone")])).await;
     let error = error.expect_err("a part is missing");
-    assert!(matches!(error, TaskError::Missing(_)) && !error.degrades(), "{error}");
+    assert!(matches!(error, TaskError::Missing(_)) && error.degrades(), "{error}");
     // The second one cannot be put below a file.
     let error = restored(&cache, &[new], of_files(&[("a", new), ("a/b", new)])).await;
     assert!(matches!(error.expect_err("a file is no directory"), TaskError::Io { .. }));

@@ -62,7 +62,9 @@ impl Backend for Memory {
 
     /// An outage comes after a part of the blob, which is shorter at each attempt.
     fn get_blob(&self, blob: BlobId) -> BoxStream<'_, Result<Bytes, TaskError>> {
-        let mut rest = self.get(&blob).expect("it was stored");
+        let Some(mut rest) = self.get(&blob) else {
+            return stream::iter([Err(TaskError::Missing(blob.hash().to_owned()))]).boxed();
+        };
         let first = rest.split_to(rest.len() / 4 * (1 + self.outages.load(Ordering::SeqCst)));
         stream::iter([Ok(first), self.reach().map(|()| rest)]).boxed()
     }
@@ -110,4 +112,27 @@ async fn a_file_that_changes_during_its_upload_is_not_stored() {
     let failed = cache.store(TASK, &TaskRun::default(), &["out"]).await;
     assert!(matches!(failed, Err(TaskError::WrongContent(_))), "{failed:?}");
     assert!(memory.stored.lock().expect("nobody panics").is_empty());
+}
+
+#[tokio::test]
+async fn an_evicted_blob_is_a_miss_until_the_task_is_stored_again() {
+    let (memory, first, second) = (Memory::default(), workspace(), workspace());
+    let [here, there] =
+        [&first, &second].map(|it| TaskCache::from_backend(memory.clone(), it.path()));
+    let replay = there.clone().with(Policy::Replay);
+    let evict = |blob: &[u8]| memory.stored.lock().expect("no panic").retain(|_, it| **it != *blob);
+    fs::write(first.path().join("out"), "output").expect("written");
+    here.store(TASK, &run(), &["out"]).await.expect("stored");
+    let hit = there.find(TASK).await.expect("an answer").expect("a result");
+
+    evict(b"output");
+    assert!(there.restore(&hit).await.expect_err("it is gone").degrades());
+    assert!(matches!(replay.restore(&hit).await, Err(TaskError::NotStored)));
+    evict(&run().stderr);
+    assert_eq!(there.find(TASK).await.expect("an answer"), None);
+    assert!(matches!(replay.find(TASK).await, Err(TaskError::NotStored)));
+
+    here.store(TASK, &run(), &["out"]).await.expect("stored");
+    let hit = there.find(TASK).await.expect("an answer").expect("a result");
+    there.restore(&hit).await.expect("restored");
 }
