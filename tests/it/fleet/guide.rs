@@ -1,4 +1,4 @@
-//! The guide's commands for a fleet on a LAN, typed as they are on three machines.
+//! The guide's commands for a fleet on a LAN and over a VPN, typed as they are.
 
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -13,6 +13,10 @@ struct Machine {
 }
 
 impl Machine {
+    fn new(namespaces: &Namespaces, number: usize) -> Self {
+        Self { namespace: namespaces.name(number), data: tempfile::tempdir().expect("a folder") }
+    }
+
     /// Runs a line in a shell, with this text on its standard input.
     fn type_in(&self, line: &str, input: &str) -> Output {
         let program = std::path::Path::new(env!("CARGO_BIN_EXE_evalmesh"));
@@ -48,29 +52,69 @@ impl Drop for Machine {
     }
 }
 
+/// The commands in the first block of a section of the guide.
+fn commands_of<const N: usize>(section: &str) -> [String; N] {
+    let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/fleet.md");
+    let guide = std::fs::read_to_string(guide).expect("the guide");
+    let part = guide.split(&format!("## {section}\n")).nth(1).expect("there is such a part");
+    let lines = part.split("```").nth(1).expect("a block").lines().skip(1);
+    let lines = lines.map(|line| line.split('#').next().expect("a line").trim().to_owned());
+    lines.collect::<Vec<_>>().try_into().expect("as many commands as the test types")
+}
+
+/// Waits until the command `peers` lists all others on each machine.
+fn wait_until_connected(machines: &[Machine], peers: &str) {
+    for machine in machines {
+        super::wait_for("the machine to see the others", || {
+            std::thread::sleep(Duration::from_millis(200));
+            machine.says(peers, "").matches(" alive ").count() == machines.len() - 1
+        });
+    }
+}
+
 #[test]
 fn the_lan_lines_of_the_guide_work_on_three_machines() {
     let Some(namespaces) = Namespaces::new(3).map_err(skipped).ok() else { return };
-    let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/fleet.md");
-    let guide = std::fs::read_to_string(guide).expect("the guide");
-    let part = guide.split("## Create a fleet\n").nth(1).expect("there is such a part");
-    let lines = part.split("```").nth(1).expect("a block").lines().skip(1);
-    let lines: Vec<_> = lines.map(|line| line.split('#').next().expect("a line").trim()).collect();
-    let [invite, join, peers] = lines[..] else { panic!("{lines:?}") };
-    let machine = |number| Machine {
-        namespace: namespaces.name(number),
-        data: tempfile::tempdir().expect("a folder"),
-    };
-    let machines = [0, 1, 2].map(machine);
+    let [invite, join, peers] = &commands_of("Create a fleet");
+    let machines = [0, 1, 2].map(|number| Machine::new(&namespaces, number));
     for machine in &machines[1..] {
         let line = machines[0].says(invite, "");
         let seen = machine.says(join, &line);
         assert!(seen.contains(" 10.77.0.1:7117\n"), "{seen}");
     }
-    for machine in &machines {
-        super::wait_for("the machine to see the others", || {
-            std::thread::sleep(Duration::from_millis(200));
-            machine.says(peers, "").matches(" alive ").count() == 2
-        });
+    wait_until_connected(&machines, peers);
+}
+
+#[test]
+fn the_vpn_lines_of_the_guide_work_at_two_routed_sites() {
+    let Some(first) = Namespaces::new(2).map_err(skipped).ok() else { return };
+    let second = Namespaces::new(2).expect("a second site");
+    first.route_to(&second).expect("routes");
+    let [invite, join, peers] = &commands_of("Connect two sites over a VPN");
+    let machines = [(&first, 0), (&first, 1), (&second, 0), (&second, 1)]
+        .map(|(site, number)| Machine::new(site, number));
+    let [inviter, near, far, _] = &machines;
+    let line = inviter.says(invite, "");
+    for machine in &machines[1..] {
+        machine.says(join, &line);
     }
+    wait_until_connected(&machines, peers);
+    let program = crate::cli::guest("queens");
+    let queens = |size: u8| format!("evalmesh run -v --entry queens '{program}' {size} 2>&1");
+    let assert_fetches = |machine: &Machine, size| {
+        let said = machine.says(&queens(size), "");
+        assert!(said.contains("peer"), "{said}");
+    };
+    near.says(&queens(6), "");
+    assert_fetches(far, 6);
+
+    // A machine restarts and works while the VPN is down. The inviter stays away.
+    inviter.says("evalmesh stop", "");
+    far.says("evalmesh stop", "");
+    first.cut_route(true);
+    far.says(&queens(7), "");
+    first.cut_route(false);
+    wait_until_connected(&machines[1..], peers);
+    far.says(&queens(8), "");
+    assert_fetches(near, 8);
 }

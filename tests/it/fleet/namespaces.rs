@@ -71,6 +71,34 @@ impl Namespaces {
         Ok(())
     }
 
+    /// Moves `other` to 10.78.0.0/24, and routes between the two LANs as a VPN does: through a link
+    /// between their gateways that has a smaller MTU and no multicast.
+    pub(super) fn route_to(&self, other: &Self) -> Result<(), String> {
+        let (a, b) = (&self.prefix, &other.prefix);
+        ip(&format!("-n {a}b link add vpn0 type veth peer name vpn0 netns {b}b"))?;
+        for (site, own, far) in [(self, 77, 78), (other, 78, 77)] {
+            let p = &site.prefix;
+            let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
+            run("ip", &["netns", "exec", &format!("{p}b"), "sh", "-c", forward])?;
+            ip(&format!("-n {p}b addr add 10.{own}.0.254/24 dev br0"))?;
+            ip(&format!("-n {p}b addr add 10.99.0.{own}/24 dev vpn0"))?;
+            ip(&format!("-n {p}b link set vpn0 mtu 1420 multicast off up"))?;
+            ip(&format!("-n {p}b route add 10.{far}.0.0/24 via 10.99.0.{far}"))?;
+            for n in 0..site.nodes {
+                ip(&format!("-n {p}n{n} addr flush dev eth0"))?;
+                ip(&format!("-n {p}n{n} addr add 10.{own}.0.{}/24 dev eth0", n + 1))?;
+                ip(&format!("-n {p}n{n} route add default via 10.{own}.0.254"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops all packets for the other site of [`Self::route_to`], or lets them pass again.
+    pub(super) fn cut_route(&self, cut: bool) {
+        let change = if cut { "add" } else { "del" };
+        ip(&format!("-n {}b route {change} blackhole 10.78.0.0/25", self.prefix)).expect("a route");
+    }
+
     pub(super) fn cut(&self, node: usize, cut: bool) {
         let state = if cut { "down" } else { "up" };
         ip(&format!("-n {}b link set port{node} {state}", self.prefix)).expect("the link is there");
