@@ -33,7 +33,7 @@ use self::store::Store;
 pub use self::tokens::{Rights, ScopeError, Secret};
 use self::usage::Usage;
 use crate::node::Node;
-use crate::serve::door::Body;
+use crate::serve::door::{self, Body, Handshake};
 
 /// Maximum number of open connections; each may buffer several MiB.
 const MAX_CONNECTIONS: usize = 512;
@@ -42,7 +42,7 @@ const MAX_CONNECTIONS: usize = 512;
 /// from `secret`. A token names the scopes (namespaces such as `main` or `pr-17`) that its owner
 /// may read or write.
 pub async fn serve(node: Node, listener: TcpListener, secret: Secret) {
-    Server::new(node, secret).serve(listener).await;
+    Server::new(node, secret).serve(listener, None).await;
 }
 
 /// The cache of a node, which may be served at several addresses.
@@ -66,10 +66,14 @@ impl Server {
     }
 
     /// Answers requests until the future is dropped.
-    pub(crate) async fn serve(self: &Arc<Self>, listener: TcpListener) {
+    pub(crate) async fn serve(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        handshake: Option<Arc<dyn Handshake>>,
+    ) {
         let server = Arc::clone(self);
         let handler = move |request| Arc::clone(&server).handle(request);
-        crate::serve::door::serve(listener, MAX_CONNECTIONS, Arc::default(), handler).await;
+        door::serve(listener, handshake, MAX_CONNECTIONS, Arc::default(), handler).await;
     }
 
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {

@@ -125,7 +125,7 @@ impl Routes {
             let routes = Arc::clone(&routes);
             async move { routes.handle(request).await }
         };
-        door::serve(listener, MAX_CONNECTIONS, usage, handler).await;
+        door::serve(listener, None, MAX_CONNECTIONS, usage, handler).await;
     }
 
     async fn handle(&self, request: Request<Incoming>) -> Response<Body> {

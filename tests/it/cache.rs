@@ -1,6 +1,9 @@
 //! The build cache, over HTTP as build tools speak it.
 
 pub(crate) mod promises;
+// Other systems have no 127.0.0.2.
+#[cfg(target_os = "linux")]
+mod tls;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};

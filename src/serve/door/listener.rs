@@ -5,17 +5,20 @@
 //! unfinished.
 
 use std::convert::Infallible;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -31,12 +34,25 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client has to take the last bytes of a connection that is being closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client has for a [`Handshake`].
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The bytes of a connection. It is boxed, so that hyper is compiled for one type of stream.
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+
+/// What happens on a new connection before HTTP, such as the handshake of TLS.
+pub(crate) trait Handshake: Send + Sync {
+    fn accept(&self, stream: TcpStream) -> BoxFuture<'_, io::Result<Box<dyn Transport>>>;
+}
 
 /// Answers requests with `handler` until the future is dropped. Beyond `max_connections`, clients
 /// wait until one closes. hyper closes idle HTTP/1 connections after 30 seconds. `all` counts the
 /// requests.
 pub(crate) async fn serve<H, F>(
     listener: TcpListener,
+    handshake: Option<Arc<dyn Handshake>>,
     max_connections: usize,
     all: Arc<Requests>,
     handler: H,
@@ -66,12 +82,19 @@ pub(crate) async fn serve<H, F>(
         // Nagle's algorithm would delay the end of each response.
         let _ = stream.set_nodelay(true);
         let (handler, all) = (handler.clone(), Arc::clone(&all));
-        connections.spawn(serve_connection(stream, handler, all, is_crowded.subscribe()));
+        connections.spawn(serve_connection(
+            stream,
+            handshake.clone(),
+            handler,
+            all,
+            is_crowded.subscribe(),
+        ));
     }
 }
 
 async fn serve_connection<H, F>(
     stream: TcpStream,
+    handshake: Option<Arc<dyn Handshake>>,
     handler: H,
     all: Arc<Requests>,
     mut is_crowded: watch::Receiver<bool>,
@@ -92,14 +115,24 @@ async fn serve_connection<H, F>(
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new());
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(MAX_STREAMS);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let must_make_room = async {
+    let mut must_make_room = pin!(async {
         while is_crowded.wait_for(|is_crowded| *is_crowded).await.is_ok() {
             if requests.stay_idle(CROWDED_IDLE_TIMEOUT).await && *is_crowded.borrow() {
                 break;
             }
         }
+    });
+    let stream = tokio::select! {
+        opened = open(stream, handshake) => match opened {
+            Ok(stream) => stream,
+            Err(error) => {
+                tracing::debug!(%error, "the handshake of an HTTP connection failed");
+                return;
+            }
+        },
+        () = must_make_room.as_mut() => return,
     };
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         ended = connection.as_mut() => {
             if let Err(error) = ended {
@@ -115,6 +148,14 @@ async fn serve_connection<H, F>(
         _ = connection => {}
         () = async { while !requests.stay_idle(CLOSE_TIMEOUT).await {} } => {}
     }
+}
+
+async fn open(
+    stream: TcpStream,
+    handshake: Option<Arc<dyn Handshake>>,
+) -> io::Result<Box<dyn Transport>> {
+    let Some(handshake) = handshake else { return Ok(Box::new(stream)) };
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake.accept(stream)).await?
 }
 
 /// Counts the requests of one connection, or of a listener.

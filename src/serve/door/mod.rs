@@ -14,9 +14,9 @@ mod purpose;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 
+pub(crate) use self::listener::{Handshake, serve};
 #[cfg(feature = "cli")]
-pub(crate) use self::listener::Requests;
-pub(crate) use self::listener::serve;
+pub(crate) use self::listener::{Requests, Transport};
 #[cfg(feature = "cli")]
 pub(crate) use self::purpose::Purpose;
 

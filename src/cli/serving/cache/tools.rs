@@ -4,7 +4,19 @@
 //! file in the user's home directory, and never into the project: there they would be committed,
 //! and moon would hash them into every key.
 
-use std::net::SocketAddr;
+/// Where a tool connects.
+pub(super) struct Origin {
+    /// `HOST:PORT`.
+    pub(super) authority: String,
+    pub(super) has_tls: bool,
+}
+
+impl Origin {
+    /// `protocol` is `http` or `grpc`.
+    pub(super) fn url(&self, protocol: &str) -> String {
+        format!("{protocol}{}://{}", if self.has_tls { "s" } else { "" }, self.authority)
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Tool {
@@ -19,11 +31,14 @@ pub(super) enum Tool {
 
 impl Tool {
     /// The settings to paste, so that this tool uses the cache.
-    pub(super) fn settings(self, address: SocketAddr, token: &str) -> String {
-        let url = format!("http://{address}");
+    pub(super) fn settings(self, origin: &Origin, token: &str) -> String {
+        let url = origin.url("http");
+        let is_plain = !origin.has_tls;
         // For tools that fail the build if they cannot reach their cache. 127: there is no curl.
         let unset_if_down = |variable: &str| {
-            let probe = format!("curl -s --noproxy '*' -m 2 -o /dev/null {url}");
+            // The probe sends no token, and curl may not trust the same authorities as the tool.
+            let flags = if is_plain { "-s" } else { "-sk" };
+            let probe = format!("curl {flags} --noproxy '*' -m 2 -o /dev/null {url}");
             format!("{probe} || [ $? = 127 ] || unset {variable}\n")
         };
         match self {
@@ -35,7 +50,8 @@ impl Tool {
                  build --remote_download_outputs=all\n"
             ),
             Self::Ccache => {
-                format!("export CCACHE_REMOTE_STORAGE='http://evalmesh:{token}@{address}'\n")
+                let url = url.replacen("://", &format!("://evalmesh:{token}@"), 1);
+                format!("export CCACHE_REMOTE_STORAGE='{url}'\n")
             }
             Self::Gradle => format!(
                 r"// ~/.gradle/init.d/evalmesh.gradle
@@ -44,7 +60,7 @@ settingsEvaluated {{ settings ->
     settings.buildCache.remote(HttpBuildCache) {{
         url = '{url}/gradle/'
         push = true
-        allowInsecureProtocol = true
+        allowInsecureProtocol = {is_plain}
         credentials {{
             username = 'evalmesh'
             password = '{token}'
@@ -56,8 +72,9 @@ settingsEvaluated {{ settings ->
             Self::Moon => {
                 // Only over gRPC can the cache check that the outputs of a result exist.
                 let api = if cfg!(feature = "remote-api") { "grpc" } else { "http" };
+                let host = origin.url(api);
                 format!(
-                    "export MOON_REMOTE_HOST='{api}://{address}'\nexport MOON_REMOTE_API='{api}'\n\
+                    "export MOON_REMOTE_HOST='{host}'\nexport MOON_REMOTE_API='{api}'\n\
                      export MOON_REMOTE_AUTH_TOKEN='MOON_REMOTE_TOKEN'\n\
                      export MOON_REMOTE_TOKEN='{token}'\n"
                 )
