@@ -84,8 +84,9 @@
 //! Without features the crate has only its data types, storage and the fabric: no tokio, libp2p,
 //! wasmtime or wgpu. `node` adds a running node, `net` its connections with other nodes, `wasm` and
 //! `gpu` the evaluators, `build-cache` and `remote-api` a cache for build tools, `cli` the
-//! `evalmesh` binary, and `sim` the simulator. `component` adds wasm components, and
-//! `artifacts-http` compiled programs over HTTPS. All of these are in `default`; `quic` is not.
+//! `evalmesh` binary, and `sim` the simulator. `component` adds wasm components, `bucket` an S3
+//! bucket, and `artifacts-http` compiled programs over HTTPS. `default` turns all of these on, but
+//! not `quic`.
 //!
 //! The layers below a node, such as `ledger`, `fabric` and `net`, are public and stable, but left
 //! out of this documentation. `ARCHITECTURE.md` in the repository describes them.
@@ -95,7 +96,7 @@
 pub mod build_cache;
 #[cfg_attr(doc, doc(hidden))]
 pub mod cassette;
-#[cfg(any(feature = "artifacts-http", feature = "cli"))]
+#[cfg(any(feature = "artifacts-http", feature = "bucket"))]
 mod certificates;
 #[cfg(feature = "cli")]
 #[cfg_attr(doc, doc(hidden))]

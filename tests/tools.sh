@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Installs those build tools of tests/differential/variations.py that are missing, from Debian's
+# Installs the missing programs of tests/differential/variations.py and tests/bucket, from Debian's
 # packages. That needs root. Does nothing if all of them are there.
 set -euo pipefail
 
 # The package of each program.
-declare -A packages=([ninja]=ninja-build [ctest]=cmake [clang]=clang [clang++]=clang)
+declare -A packages=([ninja]=ninja-build [ctest]=cmake [clang]=clang [clang++]=clang [zstd]=zstd)
 
 missing=()
 for program in "${!packages[@]}"; do

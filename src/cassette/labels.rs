@@ -33,6 +33,11 @@ impl Cassette {
         self.set_trust(trust.with_members(members, now));
     }
 
+    /// Other nodes sign with this node's key too, so its records count only while its label does.
+    pub(crate) fn note_shared_key(&self) {
+        self.inner.has_shared_key.store(true, Ordering::Relaxed);
+    }
+
     /// See [`Members::own_label`].
     pub(crate) fn own_label(&self) -> Option<Label> {
         self.trust().and_then(|trust| trust.members.own_label(trust.me))

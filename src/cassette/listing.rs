@@ -71,6 +71,18 @@ impl Cassette {
         Ok(true)
     }
 
+    /// As [`Self::evidence`], for an answer with this label that others may learn of.
+    #[cfg(feature = "bucket")]
+    pub(crate) fn shared_answer(
+        &self,
+        id: crate::id::ContentId,
+        label: Option<Label>,
+        max_bytes: u64,
+        signer: &dyn crate::identity::Signer,
+    ) -> Result<Option<super::ProvenReply>, CassetteError> {
+        self.evidence_where(id, max_bytes, signer, |it| is_shared(it) && it.label() == label)
+    }
+
     /// Fails if a crash has left this record without its payloads.
     fn check_survived(&self, seq: u64, record: &Record) -> Result<(), ReadError> {
         let ledger = &self.inner.ledger;

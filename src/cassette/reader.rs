@@ -11,7 +11,7 @@
 //! - It is *lost*: its entry or one of its payloads (the reply's outputs) is damaged or evicted.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use crate::id::{ContentId, Digest};
@@ -49,6 +49,8 @@ pub(super) struct Inner {
     trust: RwLock<Option<Trust>>,
     /// When the node got its label, or 0 if it had that at its start.
     pub(super) labelled_at: AtomicU64,
+    /// See [`Cassette::note_shared_key`].
+    pub(super) has_shared_key: AtomicBool,
     pub(super) retractions: RetractionStore,
     /// Whose answers the node uses unless a caller says otherwise. Unset if those of all members.
     pub(super) accept: OnceLock<Accept>,
@@ -87,6 +89,7 @@ impl Cassette {
             health,
             trust,
             labelled_at: AtomicU64::new(0),
+            has_shared_key: AtomicBool::new(false),
             retractions,
             accept,
         };
@@ -113,7 +116,11 @@ impl Cassette {
     /// Whether the answer in this record is trusted, and no signed retraction covers it.
     pub(super) fn is_trusted(&self, record: &Record) -> bool {
         let trust = self.inner.trust.read().unwrap_or_else(PoisonError::into_inner);
-        let is_trusted = trust.as_ref().is_none_or(|trust| trust.is_trusted(record));
+        let is_trusted = trust.as_ref().is_none_or(|trust| {
+            let has_ended = self.inner.has_shared_key.load(Ordering::Relaxed)
+                && trust.members.label(record.producer).is_none();
+            trust.is_trusted(record) && !has_ended
+        });
         // `is_withdrawn` takes this lock too.
         drop(trust);
         is_trusted && !self.is_withdrawn(record)

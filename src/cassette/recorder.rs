@@ -273,8 +273,13 @@ impl RecorderHandle {
                 }
             }
         };
+        self.adopt_then(*reply, announce, Box::new(log));
+    }
+
+    /// Like [`Self::adopt`], and calls `done`, which must not block, once lookups see the reply.
+    pub(crate) fn adopt_then(&self, reply: VerifiedReply, announce: bool, done: Done) {
         let adopt = |prepared| Action::Adopt { prepared, announce };
-        self.send_prepared(PreparedRecord::adopted(*reply), adopt, Box::new(log));
+        self.send_prepared(PreparedRecord::adopted(reply), adopt, done);
     }
 
     /// Declares the reply with the digest `answer` invalid for the request `id`; see

@@ -276,10 +276,7 @@ impl Cassette {
         retractions.retain(|retraction| set.lacks(retraction));
         drop(set);
         let new = retractions.len();
-        retractions.retain(|it| match Refutation::of(it) {
-            Some(refutation) if !it.of_anybody => refutation.is_authorized(members, sender),
-            _ => it.is_authorized(members, sender),
-        });
+        retractions.retain(|it| it.is_taken_from(sender, members));
         if !retractions.iter().all(|retraction| retraction.verify(verifier)) {
             return CheckedRetractions::Forged;
         }
@@ -289,6 +286,17 @@ impl Cassette {
             tracing::warn!(%error, "retractions are not saved; peers send them after a restart");
         }
         CheckedRetractions::Stored { stored, is_complete }
+    }
+
+    #[cfg(feature = "bucket")]
+    pub(crate) fn all_retractions(&self) -> Vec<Retraction> {
+        self.inner.retractions.read().since(0).map(|(_, it)| it).collect()
+    }
+
+    /// Changes with each new retraction.
+    #[cfg(feature = "bucket")]
+    pub(crate) fn retraction_digest(&self) -> u64 {
+        self.inner.retractions.read().summary.digest
     }
 
     /// What the fabric must know of the retractions when it starts.

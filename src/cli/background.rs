@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::{DataDir, Failure, exit, hand_over, logging, note, printable, runtime};
 use crate::ledger::{DirLock, OpenError};
 use crate::membership::Role;
+use crate::node::config::Config;
 use crate::node::control::{Client, ClientError, calls};
 use crate::node::redaction::Redaction;
 use crate::node::status::{PeerState, Status};
@@ -73,8 +74,8 @@ const MAX_DESCRIPTION_CHARS: usize = 80;
 pub(super) struct StopArgs {
     #[command(flatten)]
     data: DataDir,
-    /// How long to wait at most until a connected keeper has copied this node's answers. `0s` stops
-    /// at once [default: 1m].
+    /// How long to wait at most until a connected keeper and the bucket have this node's answers.
+    /// `0s` stops at once [default: 1m].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
 }
@@ -173,6 +174,12 @@ struct Spawned {
 
 /// Connects to the node on this directory. Starts one in the background if there is none.
 pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
+    let client = connect_or_spawn(directory).await?;
+    client.check_bucket_key().await?;
+    Ok(client)
+}
+
+async fn connect_or_spawn(directory: &Path) -> Result<Client, Failure> {
     let mut spawned: Option<Spawned> = None;
     // Many commands may come here at the same moment. The one that gets this lock starts the node.
     // It has the lock while it stops an old one too, whose clients would start that again.
@@ -352,7 +359,7 @@ fn spawn(directory: &Path, start_lock: File) -> std::io::Result<Spawned> {
         .args(["up", "--background", "--data"])
         .arg(std::path::absolute(directory)?)
         .env_clear()
-        .envs(inherited_variables())
+        .envs(inherited_variables(directory))
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -361,9 +368,22 @@ fn spawn(directory: &Path, start_lock: File) -> std::io::Result<Spawned> {
 }
 
 /// The variables that a process in the background gets.
-pub(super) fn inherited_variables() -> impl Iterator<Item = (OsString, OsString)> {
-    std::env::vars_os().filter(|(name, _)| {
+pub(super) fn inherited_variables(directory: &Path) -> impl Iterator<Item = (OsString, OsString)> {
+    let has_bucket = Config::load(directory).is_ok_and(|it| it.bucket().address.is_some());
+    // The process runs in another directory.
+    let anchored = |(name, value): (OsString, OsString)| {
+        let is_file =
+            name.to_str().is_some_and(|it| it.starts_with("AWS_") && it.ends_with("_FILE"));
+        match std::path::absolute(&value) {
+            Ok(path) if is_file && path.exists() => (name, path.into()),
+            _ => (name, value),
+        }
+    };
+    std::env::vars_os().map(anchored).filter(move |(name, _)| {
         let name = name.to_string_lossy();
+        if name.starts_with("AWS_") {
+            return has_bucket;
+        }
         INHERITED_ENV_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             // Only `join` and a node in the foreground use an invitation.
             && !name.starts_with("EVALMESH_INVITATION")

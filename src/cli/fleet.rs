@@ -48,6 +48,11 @@ pub(super) struct InviteArgs {
     /// others can accept them as `label:ci`. Only an administrator can do this.
     #[arg(long, value_name = "NAME", conflicts_with = "reader")]
     label: Option<Label>,
+    /// Print a bucket key instead. With it, any number of CI jobs share answers through this node's
+    /// `bucket` under the label, without joining. `evalmesh peers expel` ends it.
+    #[arg(long, requires = "label")]
+    #[arg(conflicts_with_all = ["reader", "member_for", "uses", "expires"])]
+    bucket_key: bool,
     /// How many machines can use the invitation.
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -96,6 +101,10 @@ pub(super) fn invite(args: &InviteArgs) -> Result<u8, Failure> {
         Some(InviteCommand::List(args)) => return manage::list(args),
         Some(InviteCommand::Revoke(args)) => return manage::revoke(args),
         None => {}
+    }
+    if let Some(label) = args.label.filter(|_| args.bucket_key) {
+        let make = async { super::bucket::make_key(&connect(&args.node).await?, label).await };
+        return runtime()?.block_on(make);
     }
     let role = if args.reader { Role::Reader } else { Role::Member };
     let (uses, lifetime) = (args.uses, args.expires);

@@ -1,4 +1,4 @@
-//! Before a node stops or leaves its fleet, waits until a keeper has copied its answers.
+//! Before a node stops or leaves its fleet, waits until a keeper and the bucket have its answers.
 //!
 //! Invariant: this never keeps the node from stopping, and never changes an exit status.
 
@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{note, printable};
+use super::{bucket, note, printable};
 use crate::client::Host;
 use crate::node::activity::{ActivityCall, HandOver, KeeperState, KeeperStatus};
+use crate::node::bucket_calls::BucketCall;
 use crate::node::control::calls;
 
 /// The default limit. systemd kills a service 90 seconds after it has asked it to stop.
@@ -43,15 +44,26 @@ pub(super) async fn run(node: &Host, limit: Duration, tell: &dyn Fn(&str)) {
         return;
     }
     let tell = |line: &str| tell(&printable(line));
-    let why = match timeout(limit, wait(node, &tell)).await {
-        Ok(Ok(())) => return,
-        Ok(Err(why)) => why,
-        Err(_) => format!(
-            "not done after {} (hint: `evalmesh stop --wait TIME` sets the limit)",
-            humantime::format_duration(limit)
-        ),
-    };
-    tell(&format!("some answers may be only on this machine: {why}"));
+    let (to_keeper, to_bucket) =
+        tokio::join!(timeout(limit, wait(node, &tell)), timeout(limit, upload(node, &tell)));
+    for outcome in [to_keeper, to_bucket] {
+        let why = match outcome {
+            Ok(Ok(())) => continue,
+            Ok(Err(why)) => why,
+            Err(_) => format!(
+                "not done after {} (hint: `evalmesh stop --wait TIME` sets the limit)",
+                humantime::format_duration(limit)
+            ),
+        };
+        tell(&format!("some answers may be only on this machine: {why}"));
+    }
+}
+
+/// Fails with the reason why the bucket may lack answers, if there is a bucket.
+async fn upload(node: &Host, tell: &dyn Fn(&str)) -> Result<(), String> {
+    let Some(status) = bucket::status(node, BucketCall::Flush).await else { return Ok(()) };
+    tell(&bucket::describe(&status));
+    status.problem.as_ref().map(bucket::with_hint).map_or(Ok(()), Err)
 }
 
 /// Fails with the reason why no keeper is known to have all answers.
@@ -63,6 +75,7 @@ async fn wait(node: &Host, tell: &dyn Fn(&str)) -> Result<(), String> {
     if keepers.is_empty() {
         // Other members come back with their answers, and their fleets need no keeper.
         if is_short_lived
+            && bucket::status(node, BucketCall::Status).await.is_none()
             && let Ok(Some(copies)) = node.call(calls::copies()).await
             && copies.only_here > 0
         {

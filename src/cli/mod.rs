@@ -8,6 +8,7 @@
 
 mod answers;
 mod background;
+mod bucket;
 #[cfg(unix)]
 mod command;
 pub mod demo;

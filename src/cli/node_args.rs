@@ -57,7 +57,11 @@ impl NodeArgs {
                 let granted = capabilities.iter().cloned();
                 Ok(granted.fold(builder, NodeBuilder::grant).start()?.into())
             }
-            client => Ok(self.with_failover(&directory, client?)),
+            client => {
+                let client = client?;
+                client.check_bucket_key().await?;
+                Ok(self.with_failover(&directory, client))
+            }
         }
     }
 
@@ -105,6 +109,8 @@ async fn connect(directory: &Path, may_start: bool) -> Result<Client, Failure> {
     if may_start {
         background::connect(directory).await
     } else {
-        Ok(Client::connect(directory).await?)
+        let client = Client::connect(directory).await?;
+        client.check_bucket_key().await?;
+        Ok(client)
     }
 }

@@ -9,6 +9,8 @@
 //! the rest of a node.
 
 mod ages;
+#[cfg(feature = "build-cache")]
+mod build_cache;
 mod counting;
 mod node_methods;
 
@@ -134,7 +136,11 @@ async fn connect_or_start(
     let mut polls = 0;
     loop {
         match silence::connect(directory).await {
-            Ok(client) => return Ok(client.into()),
+            Ok(client) => {
+                #[cfg(feature = "bucket")]
+                client.check_bucket_key().await?;
+                return Ok(client.into());
+            }
             Err(ClientError::NotRunning(_)) => {}
             Err(error) => {
                 let source = std::io::Error::other(error.to_string());
@@ -415,36 +421,6 @@ impl Host {
             Err(EvalError::NotHeld { why, .. }) => Ok(Some(why)),
             record => record.map(|_| None),
         }
-    }
-
-    /// As [`Node::supersede`]. The node of another process does a whole `forget` instead.
-    #[cfg(feature = "build-cache")]
-    pub(crate) async fn supersede(&self, id: ContentId) -> Result<Vec<ContentId>, EvalError> {
-        match self.connection().local().cloned() {
-            Some(node) => node.supersede(id).await,
-            None => self.forget(crate::node::Forget::Answer(id)).await,
-        }
-    }
-
-    /// Whether the node has the bytes of an output of the answer to `id`. Eviction may have deleted
-    /// them and kept the record.
-    #[cfg(feature = "build-cache")]
-    pub(crate) async fn has_output(
-        &self,
-        id: ContentId,
-        digest: Digest,
-    ) -> Result<bool, EvalError> {
-        let Some(cassette) = self.connection().local().map(|node| node.cassette().clone()) else {
-            return Ok(self.record_of(id).await?.is_some());
-        };
-        let read = self.blocking(move || cassette.payload_range(id, digest, 0, 1)).await?;
-        Ok(read.map_err(|error| EvalError::Ledger(error.to_string()))?.is_some())
-    }
-
-    /// The disk budget of the node, if it has one and runs in this process.
-    #[cfg(feature = "build-cache")]
-    pub(crate) fn disk_budget(&self) -> Option<u64> {
-        self.connection().local()?.disk_budget()
     }
 
     /// Returns a guard that delays the node's shutdown, up to a timeout, while a tool finishes.

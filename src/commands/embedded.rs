@@ -188,7 +188,12 @@ pub(crate) async fn fingerprint(host: &Host, root: &Path, name: &str) -> Result<
     let Some(Name { key, scope, list, answer, recorded, dir }) = Name::parse(name) else {
         return Ok(unknown);
     };
-    let Some(inputs) = Lists::new(host, key).get::<Input>(list).await? else { return Ok(unknown) };
+    let lists = Lists::new(host, key);
+    let mut inputs = lists.get::<Input>(list).await?;
+    if inputs.is_none() && host.load_bucket_index(key).await? {
+        inputs = lists.get(list).await?;
+    }
+    let Some(inputs) = inputs else { return Ok(unknown) };
     let cwd = root.join(dir);
     let of_inputs = move || {
         search_path::refresh();

@@ -421,7 +421,7 @@ async fn look_up<'a>(
     cache.downloads = Downloads::before_run(question, policy);
     if policy == Policy::WriteOnly {
         cache.is_verifying = true;
-        cache.begin(None).await?;
+        cache.begin().await?;
         cache.find_all_states().await?;
     } else if let Some(outcome) = replay(cache, None, history, started).await? {
         return Ok(Found::Hit(Box::new(outcome)));
@@ -480,7 +480,7 @@ async fn replay(
     history: &History,
     started: Instant,
 ) -> Result<Option<Outcome>, RunError> {
-    cache.begin(first).await?;
+    cache.begin_nearby(first).await?;
     while let Some((id, reply)) = cache.next_answer().await? {
         let (Some(manifest), Status::Exit(code)) = (Manifest::of(&reply), reply.status) else {
             continue;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::peer::Peer;
 use super::{Fabric, Liveness, Time};
 use crate::id::NodeId;
+use crate::membership::Role;
 
 /// How long a call that may cost money waits for members.
 pub(super) const PAID_PATIENCE: Duration = Duration::from_secs(5);
@@ -123,7 +124,11 @@ impl Fabric {
     fn other_members(&self) -> impl Iterator<Item = NodeId> {
         let members = &self.fleet.members;
         let known = members.admissions().map(|(node, _)| node).chain([members.founder()]);
-        known.filter(|node| *node != self.config.me && members.is_member(*node))
+        // Neither a bucket key nor a reader of a bucket ever connects.
+        let may_connect = members.access(self.config.me).is_some();
+        known.filter(move |node| {
+            may_connect && *node != self.config.me && members.access(*node) == Some(Role::Member)
+        })
     }
 }
 

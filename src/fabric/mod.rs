@@ -85,6 +85,8 @@ use self::flight::followers::Followers;
 use self::flight::lease::owner::GrantedLease;
 use self::flight::observations::Observations;
 use self::flight::placement::Placements;
+#[cfg(feature = "bucket")]
+pub(crate) use self::flight::timeouts::program_key;
 use self::flight::{Flight, RunId};
 pub use self::holders::{HolderIndex, IndexStats, LogStats, Merge};
 pub use self::ids::{CallerId, FlightId, PeerEvalId};

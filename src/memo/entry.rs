@@ -167,7 +167,7 @@ pub(crate) fn decode<T: DeserializeOwned>(reply: &Reply) -> Option<T> {
 
 const KEY_CONTEXT: &str = "evalmesh 2026-12-26 a key of the memo table v1";
 /// No Rust function has this path, so entries never collide with tools.
-const ENTRY_POINT: &str = "evalmesh run";
+const ENTRY_POINT: &str = crate::node::bucket_calls::MEMO_ENTRY_POINT;
 /// Raised when the values of entries change their form or meaning, which retires all older ones.
 const VERSION: u32 = 2;
 const MAX_RETRACTIONS: usize = 32;

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::entry::{Entry, Key, decode, encode};
 use crate::client::Host;
 use crate::error::EvalError;
-use crate::id::Digest;
+use crate::id::{ContentId, Digest};
 use crate::node::control::calls;
 use crate::request::{Accept, Label, Terms};
 
@@ -105,6 +105,17 @@ impl Lists {
         list: Digest,
     ) -> Result<Option<Vec<T>>, EvalError> {
         Ok(self.host.entry(LIST_KIND, list)?.get().await?.as_ref().and_then(decode))
+    }
+
+    /// The ids of a list, and of the index in which this node names it.
+    pub(crate) async fn ids(
+        &self,
+        list: Digest,
+        of_failures: bool,
+    ) -> Result<[ContentId; 2], EvalError> {
+        let label = self.labels().await?.first().copied().flatten();
+        let index = self.index_entry(IndexName { label, of_failures })?;
+        Ok([self.host.entry(LIST_KIND, list)?.id, index.id])
     }
 
     /// Makes this list the newest one. Returns its hash.

@@ -6,6 +6,8 @@
 //!
 //! The other modules name and fingerprint inputs. This layer does not know what computes a value.
 
+#[cfg(all(unix, feature = "cli"))]
+mod bucket;
 mod claim;
 pub(crate) mod contents;
 pub(crate) mod dependency;

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+#[cfg(feature = "bucket")]
+use futures::FutureExt;
 use tokio::sync::{mpsc, oneshot};
 
 use super::blocking::block_on;
@@ -93,6 +95,10 @@ impl Node {
         /// caller, and no graph of waits knows of it.
         const TIMEOUT: Duration = Duration::from_mins(1);
         let accept = accept.unwrap_or_else(|| self.inner.accept.clone());
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            bucket.catch_up().await;
+        }
         if !self.refutations(&[Topic::of(id)], &accept).is_empty() {
             return Err(EvalError::NotHeld { id, why: NotHeld::Retracted });
         }
@@ -110,6 +116,22 @@ impl Node {
     }
 
     async fn look_up_or_fetch(
+        &self,
+        id: ContentId,
+        accept: Accept,
+        terms: Terms,
+        timeout: Option<Duration>,
+    ) -> Result<Answer, EvalError> {
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            let ask = || self.get_nearby(id, accept.clone(), terms, timeout).boxed();
+            return Box::pin(bucket.answer(id, None, &accept, terms, &ask)).await;
+        }
+        self.get_nearby(id, accept, terms, timeout).await
+    }
+
+    /// The answer of this node or a peer.
+    async fn get_nearby(
         &self,
         id: ContentId,
         accept: Accept,
@@ -185,6 +207,13 @@ impl Node {
         resolved: Arc<Resolved>,
         terms: Terms,
     ) -> Result<Answer, EvalError> {
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            let accept = resolved.request.options.accept.clone().unwrap_or_default();
+            let ask = || self.look_up_or_ask(id, Arc::clone(&resolved), terms).boxed();
+            return Box::pin(bucket.answer(id, Some(&resolved.request), &accept, terms, &ask))
+                .await;
+        }
         let traced = Traced::begin(Operation::Ask(id, Some(&resolved.request)));
         ended(traced, self.look_up_or_ask(id, resolved, terms).await)
     }
@@ -241,6 +270,17 @@ impl Node {
             parent.map(|outer| self.inner.waits.add_edge(outer, id, max_depth)).transpose()?;
         let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
         self.ask_loop(CallerQuestion { is_nested: parent.is_some(), ..question }, terms, miss).await
+    }
+
+    /// The answer that this node itself has on these terms.
+    #[cfg(feature = "bucket")]
+    pub(super) async fn held_answer(
+        &self,
+        id: ContentId,
+        accept: &Accept,
+        terms: Terms,
+    ) -> Result<Option<Answer>, EvalError> {
+        Ok(self.look_up(id, accept, self.without_replaced(id, accept, terms)).await?.ok())
     }
 
     /// Tightens the terms, so that they exclude labelled observations that were replaced.

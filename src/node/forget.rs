@@ -322,7 +322,12 @@ impl Node {
 
     pub(super) async fn spread(&self, retractions: StoredRetractions) -> Result<(), EvalError> {
         let event = Event::Extended(ExtendedInput::OwnRetractions(retractions));
-        self.inner.events.send(event).await.map_err(|_| EvalError::Closed)
+        self.inner.events.send(event).await.map_err(|_| EvalError::Closed)?;
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            bucket.publish().await;
+        }
+        Ok(())
     }
 
     async fn retract_selected(

@@ -64,14 +64,23 @@ impl Snapshot {
             let is_here = **node == effects.node.id() || !fabric.has_ended(now, **node);
             members.is_lasting_member(**node) || (is_here && members.is_member(**node))
         };
-        let fleet = FleetStatus {
+        let mut fleet = FleetStatus {
             founder: members.founder(),
             members: admissions.keys().filter(is_counted).count() as u64,
             role: own_admission.map(|admission| admission.role),
             refused: effects.network.not_admitted.map(|why| why.to_string()),
         };
+        let has_no_peers = effects.node.inner.fleet.has_no_peers;
+        if has_no_peers {
+            // It expects nobody, and needs no grant to read.
+            fleet.members = own_admission.is_some().into();
+            if members.own_label(effects.node.id()).is_none() {
+                fleet.role = Some(crate::membership::Role::Reader);
+            }
+        }
         Self {
-            fleet: (effects.peers.is_up() || effects.outbox.is_some()).then_some(fleet),
+            fleet: (has_no_peers || effects.peers.is_up() || effects.outbox.is_some())
+                .then_some(fleet),
             addresses: effects.network.listening.clone(),
             peers: effects.network.peers.iter().map(peer_status).collect(),
             refused: effects.network.refused.values().cloned().collect(),

@@ -13,6 +13,9 @@
 pub(crate) mod activity;
 mod argument_copies;
 mod blocking;
+#[cfg(feature = "bucket")]
+pub(crate) mod bucket;
+pub(crate) mod bucket_calls;
 mod builder;
 mod cancellations;
 mod clock;
@@ -71,6 +74,8 @@ pub use self::builder::{DISK_BUDGET, NodeBuilder, StartError};
 pub use self::builder::{Network, PORT};
 pub(crate) use self::clock::Clock;
 pub use self::clock::{random, unix_micros};
+#[cfg(feature = "bucket")]
+use self::config::bucket::BucketSettings;
 pub(crate) use self::copies::Copies;
 use self::driver::Event;
 use self::evaluators::Evaluators;
@@ -139,6 +144,8 @@ struct Inner {
     /// How to connect once the node is in a fleet. `None` if it never does.
     #[cfg(feature = "net")]
     network: Option<(Identity, Network)>,
+    #[cfg(feature = "bucket")]
+    bucket: Option<Arc<bucket::State>>,
     /// The thread that writes answers to disk.
     recorder: RecorderHandle,
     /// The engines that compute answers, such as the wasm runtime.
@@ -229,7 +236,8 @@ impl Node {
     /// Running evaluations that cannot be reproduced, such as calls to a language model, get ten
     /// seconds to finish and be recorded. On a current-thread runtime there is no such grace
     /// period, because this call would block the thread that they run on. Use the async
-    /// [`Host::close`](crate::tools::Host::close) there.
+    /// [`Host::close`](crate::tools::Host::close) there. The same holds for uploads to a bucket,
+    /// which get 30 seconds.
     pub fn shutdown(self) {
         match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
             Ok(RuntimeFlavor::CurrentThread) => self.inner.stop(true),
@@ -243,6 +251,10 @@ impl Node {
         // First wait for running tool calls that may have cost money.
         let costly_calls = self.costly_calls();
         drop(blocking::block_on(spawn(&self.runtime(), async move { costly_calls.drain().await })));
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            drop(blocking::block_on(spawn(&self.runtime(), bucket.close())));
+        }
         self.inner.stop(false);
     }
 
@@ -268,7 +280,8 @@ impl Node {
             if stop_requested {
                 return;
             }
-            let needed = !connected.is_empty() || self.status().await.fleet.is_some();
+            let needed = !connected.is_empty()
+                || (!self.inner.fleet.has_no_peers && self.status().await.fleet.is_some());
             let changed = tokio::time::timeout(idle_timeout, state.changed()).await;
             if changed.is_err() && !needed && !is_used() {
                 return;

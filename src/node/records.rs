@@ -58,6 +58,8 @@ impl Node {
             return Err(EvalError::Ledger("volatile answers are never recorded".to_owned()));
         }
         evaluated.mark_if_local(&resolved.request);
+        #[cfg(feature = "bucket")]
+        let bucket = self.bucket_for(&resolved.request);
         let (cassette, producer, now) = (self.cassette().clone(), self.id(), self.unix_micros());
         let (id, record, payloads) = self
             .run_blocking(move || {
@@ -89,6 +91,10 @@ impl Node {
         // Sent first, so that it cannot cancel a later retraction. Fails only during shutdown.
         drop(self.tell_fabric(Input::Produced(id, answer)).await);
         self.append(record, payloads).await?;
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = bucket {
+            bucket.offer_one(id, true);
+        }
         if must_settle {
             // Members may have announced other observations before there was one to compare.
             drop(self.tell_fabric(ExtendedInput::Observed(id, answer, observed_at)).await);

@@ -102,19 +102,39 @@ impl NodeBuilder {
         };
         // The stored membership of the fleet, the group of nodes that share answers.
         let fleet = FleetFile::open(self.data_dir.as_deref())?;
+        let machine = identity.clone();
+        #[cfg(feature = "bucket")]
+        let (identity, fleet) = self.apply_bucket_settings(identity, fleet)?;
+        let has_bucket_key = identity.node() != machine.node();
         let (writer, on_durable, durable) =
-            self.open_ledger(storage, identity.node(), SEGMENT_BYTES)?;
+            match self.open_ledger(storage, identity.node(), SEGMENT_BYTES) {
+                #[cfg(feature = "bucket")]
+                Err(StartError::Open(crate::ledger::OpenError::OtherNode { .. }))
+                    if has_bucket_key =>
+                {
+                    return Err(super::bucket::BucketKey::other_node());
+                }
+                opened => opened?,
+            };
         let recorder =
             Recorder::start(writer, Some(on_durable)).map_err(system_error("ledger thread"))?;
-        let evaluators = Evaluators::start(&self, &identity)?;
+        let evaluators = Evaluators::start(&self, &machine)?;
         #[cfg(feature = "gpu")]
         offer_devices(&evaluators, &events);
+        self.machine_secret = Some(node_key::machine_secret(&machine.seed()));
         let node = self.assemble(&identity, fleet, recorder, evaluators, runtime.clone(), events);
+        if has_bucket_key {
+            node.cassette().note_shared_key();
+        }
         let inner = Arc::clone(&node.inner);
         spawn(runtime, Arc::clone(&inner.activity).keep_saved());
         let driver = self.build_driver(node.clone(), Arc::new(identity), queue, durable)?;
         #[cfg(feature = "net")]
         node.start_upkeep();
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = node.bucket() {
+            bucket.start();
+        }
         let control = match &inner.data_dir {
             Some(directory) if self.control => Some(
                 ControlServer::start(node, directory).map_err(system_error("control socket"))?,
@@ -125,6 +145,24 @@ impl NodeBuilder {
             on_start();
         }
         Ok((inner, NodeThreadState { driver, control }))
+    }
+
+    /// A bucket key or `founder` takes the place of the directory's key or fleet.
+    #[cfg(feature = "bucket")]
+    fn apply_bucket_settings(
+        &mut self,
+        own: Identity,
+        joined: FleetFile,
+    ) -> Result<(Identity, FleetFile), StartError> {
+        use super::bucket::{BucketKey, choose_fleet};
+
+        let Some(settings) = &self.bucket else { return Ok((own, joined)) };
+        let key = BucketKey::from_environment()?;
+        let fleet = choose_fleet(joined, key.as_ref(), settings, self.data_dir.as_deref())?;
+        if fleet.has_no_peers {
+            self.network = None;
+        }
+        Ok((key.map_or(own, |key| key.identity()), fleet))
     }
 
     /// A handle that does not keep the node running, as the node's own handles must not.
@@ -146,7 +184,11 @@ impl NodeBuilder {
             streams: Streams::new(identity.node(), self.stream_limits, self.stream_profiles.take()),
             me: identity.node(),
             identity: identity.clone(),
-            machine_secret: node_key::machine_secret(&identity.seed()),
+            machine_secret: self
+                .machine_secret
+                .unwrap_or_else(|| node_key::machine_secret(&identity.seed())),
+            #[cfg(feature = "bucket")]
+            bucket: self.bucket.as_ref().and_then(super::bucket::State::new),
             fleet,
             #[cfg(feature = "net")]
             machines: super::fleet::running::MachineList::default(),

@@ -89,6 +89,13 @@ pub(crate) struct OwnLabels {
 impl Node {
     pub(super) async fn trust_call(&self, call: TrustCall) -> Result<TrustResponse, FleetError> {
         let or_default = |accept: Option<_>| accept.unwrap_or_else(|| self.inner.accept.clone());
+        // The lookups of commands have caught up already.
+        #[cfg(feature = "bucket")]
+        if matches!(call, TrustCall::Reported | TrustCall::UnknownLabels(_) | TrustCall::Clear(_))
+            && let Some(bucket) = self.bucket()
+        {
+            bucket.catch_up().await;
+        }
         let node = self.clone();
         Ok(match call {
             TrustCall::Refutations(topics, accept) => {

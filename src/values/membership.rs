@@ -42,6 +42,8 @@ pub(crate) use self::labels::{LabelGrant, MAX_LABELLED};
 #[cfg(feature = "node")]
 pub(crate) use self::notes::is_note;
 use self::notes::{Kind, LATE, Note, SHORT_LIVED, end_of};
+#[cfg(feature = "bucket")]
+pub(crate) use self::trust::REVOCATION_DELAY_MICROS;
 pub use self::trust::Trust;
 use crate::id::NodeId;
 use crate::identity::{Signature, Signer, Verifier};

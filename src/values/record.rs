@@ -88,8 +88,7 @@ impl Evaluated {
     /// Marks the reply as one that stays on this machine, if the request's scope says so.
     #[cfg(feature = "node")]
     pub(crate) fn mark_if_local(&mut self, request: &Request) {
-        let secret = request.scope.as_ref().and_then(|scope| scope.as_str().strip_prefix("local-"));
-        if secret.is_some_and(|secret| secret.parse::<Digest>().is_ok()) {
+        if request.stays_local() {
             self.reply.facts.evaluator = LOCAL_EVALUATOR.into();
         }
     }
@@ -103,6 +102,15 @@ impl Evaluated {
         let bound = MAX_RECORD.saturating_sub(other_bytes);
         let path_bytes: usize = self.reply.files.iter().map(|file| file.path.as_str().len()).sum();
         if path_bytes > bound { Err(LimitHit::Names { bound: bound as u64 }) } else { Ok(()) }
+    }
+}
+
+#[cfg(feature = "node")]
+impl Request {
+    /// Whether its scope keeps its answer on this machine.
+    pub(crate) fn stays_local(&self) -> bool {
+        let secret = self.scope.as_ref().and_then(|scope| scope.as_str().strip_prefix("local-"));
+        secret.is_some_and(|secret| secret.parse::<Digest>().is_ok())
     }
 }
 

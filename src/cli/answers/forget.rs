@@ -14,6 +14,7 @@ use crate::commands::input_name;
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::membership::Role;
+use crate::node::bucket_calls::BucketCall;
 use crate::node::control::calls;
 use crate::node::fleet::machines::Standing;
 use crate::tools::Forget;
@@ -129,6 +130,11 @@ async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
     }
     let holders = node.holders(id).await?.nodes;
     let who = if holders.is_empty() {
+        let bucket = crate::cli::bucket::status(node, BucketCall::Status).await;
+        if bucket.is_some_and(|it| it.problem.is_some()) {
+            let message = "the answer is not retracted, and the bucket may have it";
+            return Err(Failure::new(exit::NOT_HELD, message, "run this again when that works"));
+        }
         // A node knows only what members have announced since its own start.
         if !is_member_away(node).await {
             return Ok(());
@@ -172,6 +178,7 @@ async fn note_reach_of_path(node: &Host) -> Result<(), Failure> {
 
 /// Warns of retractions that other nodes do not obey. Older nodes cannot tell.
 pub(crate) async fn note_reach(node: &Host, retracted: Vec<ContentId>) {
+    crate::cli::bucket::warn_unless_published(node).await;
     let ids = node.call(calls::retracted_here_only(retracted)).await.unwrap_or_default();
     if !ids.is_empty() {
         let which =

@@ -334,6 +334,9 @@ async fn conclude(
     verbosity: Verbosity,
 ) -> Result<u8, Failure> {
     let is_verbose = verbosity > Verbosity::Quiet;
+    if is_verbose {
+        super::bucket::warn_of_problem(host).await;
+    }
     let record = match outcome.provenance {
         Provenance::Replayed { id, .. } if is_verbose => host.record_of(id).await.ok().flatten(),
         _ => None,
@@ -542,6 +545,7 @@ pub(super) fn exec(
     let spelled = observe::spelled_program(program, &argv[0], path.as_deref(), &cwd);
     let mut command = std::process::Command::new(spelled);
     observe::restore_startup_state(&mut command);
+    command.env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR);
     for name in withheld {
         command.env_remove(name);
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::cli::bucket;
 use crate::cli::names::{Names, roughly};
 use crate::cli::node_args::{NodeArgs, running_node};
 use crate::cli::output::new_table;
@@ -13,6 +14,8 @@ use crate::cli::{DataDir, Failure, Format, exit, hand_over, note, print_text, ru
 use crate::client::Host;
 use crate::id::NodeId;
 use crate::membership::Role;
+use crate::node::activity::{ActivityCall, BUCKET_KEY_ROLE, MachineRole};
+use crate::node::bucket_calls::BucketCall;
 use crate::node::control::ClientError;
 use crate::node::control::calls::{self, Refusable};
 use crate::node::fleet::calls::{FleetRefusal, OpenInvitation};
@@ -95,6 +98,7 @@ pub(in crate::cli) fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
     let (expelled, doubtful, names) = runtime()?.block_on(async {
         let node = running_node(&directory).await?;
         let names = Names::ask(&node).await?;
+        let has_bucket_keys = has_bucket_keys(&node).await;
         let response = node.call(calls::expel_by_name(whom.clone(), is_dry_run)).await;
         let (expelled, doubtful) = match response {
             Err(ClientError::OtherVersion { .. }) if !is_dry_run => {
@@ -102,6 +106,9 @@ pub(in crate::cli) fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
             }
             response => response?.map_err(|refusal| refused(&refusal))?,
         };
+        if !is_dry_run {
+            note_reach(&node, has_bucket_keys).await;
+        }
         Ok::<_, Failure>((expelled, doubtful, names))
     })?;
     // A node stays in the fleet as long as one member that invited it does.
@@ -116,6 +123,22 @@ pub(in crate::cli) fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
     }
     note!("{}", expulsion_text(&expelled, &doubtful, &names, is_dry_run));
     Ok(exit::OK)
+}
+
+async fn has_bucket_keys(node: &Host) -> bool {
+    // An older node knows of none.
+    let roles = node.call(calls::activity::<Vec<MachineRole>>(&ActivityCall::Roles)).await;
+    roles.is_ok_and(|roles| roles.iter().any(|it| it.role == BUCKET_KEY_ROLE))
+}
+
+/// Says what an expulsion leaves to do about the fleet's bucket.
+async fn note_reach(node: &Host, has_bucket_keys: bool) {
+    if bucket::status(node, BucketCall::Status).await.is_some() {
+        bucket::warn_unless_published(node).await;
+        note!("hint: if it could write to the bucket, change those credentials too");
+    } else if has_bucket_keys {
+        note!("evalmesh: warning: this node has no `bucket`; a member with it must pass this on");
+    }
 }
 
 /// `doubtful` are the nodes that may be too old to obey.

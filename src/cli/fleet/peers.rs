@@ -24,7 +24,7 @@ use crate::cli::output::new_table;
 use crate::cli::{DataDir, Failure, Format, exit, fleet, note, print_text, runtime};
 use crate::id::{ContentId, NodeId};
 use crate::membership::Role;
-use crate::node::activity::{ActivityCall, MachineRole};
+use crate::node::activity::{ActivityCall, BUCKET_KEY_ROLE, MachineRole};
 use crate::node::control::{ClientError, calls};
 use crate::node::fleet::machines::{Machine, Standing};
 use crate::node::status::{AbsentNode, HolderStatus, PeerState, PeerStatus};
@@ -90,6 +90,15 @@ pub(crate) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
         Ok::<_, ClientError>((status, absent, Names::ask(&node).await?, roles))
     })?;
     let roles: Roles = roles.into_iter().map(|role| (role.node.0, role)).collect();
+    let is_key = |it: &&MachineRole| args.all && it.role == BUCKET_KEY_ROLE;
+    for key in roles.values().filter(is_key) {
+        let node = key.node.0;
+        absent.extend(key.invited_by.map(|by| AbsentNode {
+            node,
+            role: Role::Member,
+            invited_by: by.0,
+        }));
+    }
     if args.format == Format::Json {
         let complete = |object, node| {
             let mut object = with_machine(object, node, &names);
@@ -130,7 +139,8 @@ fn peers_text(peers: &[PeerStatus], absent: &[AbsentNode], names: &Names, roles:
     ]);
     let mut add = |node: NodeId, address: Option<_>, role, invited_by: Option<NodeId>, state| {
         let machine = names.machine(node);
-        let mut role = machine.map_or(role_name(role), Machine::role).to_owned();
+        let role = machine.map_or(role_name(role), Machine::role);
+        let mut role = roles.get(&node).map_or(role, |it| &it.role).to_owned();
         if roles.get(&node).is_some_and(|it| it.is_keeper) {
             role.push_str(", keeper");
         }

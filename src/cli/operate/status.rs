@@ -10,11 +10,12 @@ use serde_json::json;
 
 use crate::cli::node_args::running_node;
 use crate::cli::overview::{activity_rows, brief, health_rows, one_line};
-use crate::cli::{DataDir, Failure, Format, background, exit, print_text, runtime};
+use crate::cli::{DataDir, Failure, Format, background, bucket, exit, print_text, runtime};
 use crate::id::NodeId;
 use crate::membership::Role;
 use crate::node::Copies;
 use crate::node::activity::{ActivityCall, Overview, millis};
+use crate::node::bucket_calls::{BucketCall, BucketStatus};
 use crate::node::control::calls;
 use crate::node::status::{
     AnswerCounts, FleetStatus, IndexStatus, LeaseCounts, LedgerStatus, PeerState, Status,
@@ -46,6 +47,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
             crate::cli::note!("evalmesh: still waiting for the node (hint: run `evalmesh doctor`)");
         });
         let node = running_node(&directory).await?;
+        let bucket = bucket::status(&node, BucketCall::Status).await;
         let status = node.call(calls::status()).await?;
         let commit = match node.call_if_known(calls::commit()).await? {
             Some(commit) => commit.map_or(Commit::Unknown, Commit::Known),
@@ -57,9 +59,17 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
         let copies = node.call_if_known(calls::copies()).await?.flatten();
         if args.format == Format::Json {
             let running = node.call_if_known(calls::in_flight()).await?.unwrap_or_default();
-            return json(&status, &commit, &names, &running, copies, overview.as_ref());
+            return json(
+                &status,
+                &commit,
+                &names,
+                &running,
+                copies,
+                overview.as_ref(),
+                bucket.as_ref(),
+            );
         }
-        let mut text = head(&status, &names, copies, overview.as_ref());
+        let mut text = head(&status, &names, copies, overview.as_ref(), bucket.as_ref());
         if args.verbose {
             text = format!("{text}\n{}", details(&status, &commit, &names));
         }
@@ -75,6 +85,7 @@ fn head(
     names: &BTreeMap<NodeId, String>,
     copies: Option<Copies>,
     overview: Option<&Overview>,
+    bucket: Option<&BucketStatus>,
 ) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
     let too_old = "unknown; stop the node and start it again with this version".to_owned();
@@ -100,6 +111,7 @@ fn head(
         None => ("fleet", fleet_summary(None)),
     });
     rows.extend(copies.map(|copies| ("copies", copies.to_string())));
+    rows.extend(bucket.map(|it| ("bucket", bucket::describe(it))));
     rows.extend(overview.map(activity_rows).unwrap_or_default());
     let line = |(name, value): &(&str, String)| format!("{name:<11}{}\n", one_line(value));
     rows.iter().map(line).collect::<Vec<_>>().concat()
@@ -130,6 +142,7 @@ fn json(
     running: &[(Metadata, Stats)],
     copies: Option<Copies>,
     overview: Option<&Overview>,
+    bucket: Option<&BucketStatus>,
 ) -> Result<String, Failure> {
     let mut value = serde_json::to_value(status).map_err(|error| {
         Failure::new(exit::FAILED, format!("cannot print the status: {error}"), None)
@@ -139,6 +152,7 @@ fn json(
         Commit::Unknown | Commit::NodeTooOld => serde_json::Value::Null,
     };
     value["copies"] = serde_json::json!(copies);
+    value["bucket"] = json!(bucket);
     value["running"] = running.iter().map(running_json).collect();
     // People and scripts know an id as hexadecimal digits, not as a list of bytes.
     value["node"] = status.node.to_string().into();

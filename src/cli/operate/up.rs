@@ -301,6 +301,9 @@ async fn stop(node: Node, hand_over_limit: Duration) -> io::Result<u8> {
     info!("stopping; Ctrl-C again stops at once");
     let stopping = async {
         hand_over::run(&node.clone().into(), hand_over_limit, &|line| info!("{line}")).await;
+        if let Some(bucket) = node.bucket() {
+            bucket.note_handed_over();
+        }
         tokio::task::spawn_blocking(move || node.shutdown()).await
     };
     // Stopping at once is safe: what was acknowledged is on disk.

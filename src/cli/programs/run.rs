@@ -276,7 +276,10 @@ pub(crate) fn run_native(args: &Args, _: Option<&JobArgs>) -> Result<u8, Failure
     }
     let argv = &args.command;
     let program = Path::new(&argv[0]);
-    let status = std::process::Command::new(program).args(&argv[1..]).status();
+    let status = std::process::Command::new(program)
+        .args(&argv[1..])
+        .env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR)
+        .status();
     let status = status.map_err(|error| Failure::no_program(program, &error))?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.unwrap_or(exit::FAILED))

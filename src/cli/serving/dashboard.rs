@@ -70,6 +70,7 @@ fn open_in_browser(directory: &Path, url: &str) -> io::Result<()> {
     let page = format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0;url={url}\">\n");
     private_files::replace(&path, page.as_bytes())?;
     let mut command = Command::new(opener);
+    command.env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR);
     command.arg(path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.spawn().map(drop)
 }

@@ -102,6 +102,6 @@ fn spawn_server(directory: &Path) -> io::Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     sys::inherit_only(&mut command, &[]);
     command.args(["api", "--serve", "--data"]).arg(std::path::absolute(directory)?);
-    command.env_clear().envs(background::inherited_variables()).current_dir("/");
+    command.env_clear().envs(background::inherited_variables(directory)).current_dir("/");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop)
 }

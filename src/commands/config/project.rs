@@ -77,6 +77,7 @@ impl Project {
         let bytes = name.as_encoded_bytes();
         let is_listed = self.variables.as_ref().is_none_or(|listed| any_matches(listed, bytes));
         (is_listed || bytes.starts_with(b"EVALMESH_"))
+            && name != crate::node::bucket_calls::BUCKET_KEY_VAR
             && !self.without_variables.iter().any(|other| name == other.as_str())
     }
 

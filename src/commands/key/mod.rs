@@ -9,6 +9,7 @@ pub(super) mod locations;
 pub(super) mod question;
 pub(super) mod repository;
 pub(super) mod search_path;
+pub(crate) mod streams;
 pub(super) mod texts;
 pub(super) mod variables;
 mod way;

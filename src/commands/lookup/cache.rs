@@ -7,6 +7,7 @@
 //! that need what the command left in caches, stand under a key that only this folder has.
 
 mod before;
+mod bucket;
 mod conflicts;
 mod forget;
 mod piped;
@@ -18,6 +19,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::before::Before;
+use self::bucket::BucketIndex;
 use self::conflicts::FAILED_ONCE;
 use super::download::Downloads;
 use super::failures::{self, Fingerprints};
@@ -25,7 +27,8 @@ use super::verdict::{self, Verdict};
 use crate::client::Host;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
-use crate::commands::key::question::{Question, Streams};
+use crate::commands::key::question::Question;
+use crate::commands::key::streams::Streams;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::{Answer, Manifest, input_of_failures};
@@ -130,6 +133,9 @@ pub(crate) struct Cache<'a> {
     /// Where the command line is kept for the records of answers.
     pub(crate) copies: ArgumentCopies,
     pub(crate) downloads: Downloads,
+    bucket: BucketIndex,
+    /// The states that the commit has added, with their lists.
+    added: Vec<(State, Digest)>,
 }
 
 impl<'a> Cache<'a> {
@@ -156,11 +162,26 @@ impl<'a> Cache<'a> {
             differing_files: BTreeSet::new(),
             copies: host.argument_copies(),
             downloads: Downloads::default(),
+            bucket: BucketIndex::NoBucket,
+            added: Vec::new(),
         }
     }
 
-    /// Begins a lookup. `first` is tried before the lists that the keys lead to.
-    pub(crate) async fn begin(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
+    /// Begins a lookup that sees the entries of this node, its peers and its bucket.
+    pub(crate) async fn begin(&mut self) -> Result<(), EvalError> {
+        self.catch_up().await?;
+        self.load_bucket_index().await?;
+        self.start_over(None).await
+    }
+
+    /// Begins a lookup that turns to the bucket only when [`Self::next_answer`] finds no more.
+    /// `first` is tried before the lists that the keys lead to.
+    pub(crate) async fn begin_nearby(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
+        self.catch_up().await?;
+        self.start_over(first).await
+    }
+
+    async fn start_over(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
         (self.untried, self.states, self.fingerprints) = Default::default();
         self.looked_up_at = crate::commands::wall_clock();
         self.untried.extend(first);
@@ -229,6 +250,16 @@ impl<'a> Cache<'a> {
 
     /// The next recorded answer that holds for the inputs as they are.
     pub(crate) async fn next_answer(&mut self) -> Result<Option<(ContentId, Reply)>, EvalError> {
+        loop {
+            let found = self.next_known_answer().await?;
+            if found.is_some() || !self.load_bucket_index().await? {
+                return Ok(found);
+            }
+            Box::pin(self.start_over(None)).await?;
+        }
+    }
+
+    async fn next_known_answer(&mut self) -> Result<Option<(ContentId, Reply)>, EvalError> {
         if self.is_flaky() {
             return Ok(None);
         }
@@ -248,6 +279,11 @@ impl<'a> Cache<'a> {
                     self.part = Some(part);
                 }
                 self.answer = Some((entry.id, origin));
+                let is_from_bucket =
+                    self.bucket == BucketIndex::Loaded && matches!(origin, Origin::Peer(_));
+                if let Some(((_, list), _)) = self.latest.as_ref().filter(|_| !is_from_bucket) {
+                    self.offer_to_bucket(state, *list, false).await;
+                }
                 if let Some((list, inputs)) = self.latest.take()
                     && (self.question.embedding.is_some() || self.question.part.is_some())
                 {
@@ -280,6 +316,15 @@ impl<'a> Cache<'a> {
 
     /// Records the answer of a run, unless `conflicts` objects.
     pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
+        let committed = self.record(answer).await;
+        // A first failure is not cached, but leaves a marker.
+        for (state, list) in std::mem::take(&mut self.added) {
+            self.offer_to_bucket(state, list, true).await;
+        }
+        committed
+    }
+
+    async fn record(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
         let Answer { mut reply, inputs, for_replay, doubt, unfit, .. } = answer;
         self.start.learn_earlier(&failures::of_nested(self.host, inputs.keys()).await?);
         Manifest::set_start(&mut reply, self.start.clone());
@@ -318,7 +363,8 @@ impl<'a> Cache<'a> {
             }
             (Err(reason), _) => return Err(reason),
         };
-        let own: Vec<_> = of_verdict.map(|(state, _)| state).into_iter().chain([state]).collect();
+        self.added = of_verdict.into_iter().chain([(state, list)]).collect();
+        let own: Vec<_> = self.added.iter().map(|(state, _)| *state).collect();
         let admitted = self.admit(&own, doubt.is_some(), &reply).await;
         if is_part {
             self.part = Some(self.as_part(state, &reply, None)?);

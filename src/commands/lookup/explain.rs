@@ -80,7 +80,7 @@ pub(crate) async fn explain(
 ) -> Result<Vec<String>, EvalError> {
     let history = History::open(data_dir, &question.dirs.workspace);
     let mut cache = Cache::new(host, question);
-    cache.begin(None).await?;
+    cache.begin().await?;
     let mut reasons = Vec::new();
     while let Some((id, reply)) = cache.next_answer().await? {
         match Manifest::of(&reply).map(|it| it.plan(question, &history).map(drop)) {
@@ -150,7 +150,7 @@ pub(crate) fn describe_variables(names: &[String]) -> String {
 }
 
 async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option<Ran>, EvalError> {
-    cache.begin(None).await?;
+    cache.begin().await?;
     if cache.is_flaky() {
         return Ok(None);
     }
@@ -193,7 +193,7 @@ async fn kept_build(
     cache: &mut Cache<'_>,
     history: &History,
 ) -> Result<Option<Unreplayable>, EvalError> {
-    cache.begin(None).await?;
+    cache.begin().await?;
     let mut kept = None;
     while let Some((_, reply)) = cache.next_answer().await? {
         match Manifest::of(&reply).map(|it| it.plan(cache.question, history).map(drop)) {

@@ -25,6 +25,7 @@ use crate::memo::entry::{self, Key};
 use crate::memo::refuted::{Refuted, Start, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::message::{ListHash, Subject};
+use crate::node::bucket_calls::BucketCall;
 use crate::node::control::calls;
 use crate::node::list_request;
 use crate::node::refutations::FailedRun;
@@ -32,6 +33,9 @@ use crate::request::{Accept, Request, Terms};
 
 /// How long a comparison waits for a peer. After that it uses only what this node has.
 const PEER_TIMEOUT: Duration = Duration::from_millis(750);
+
+/// How many lists of failures are fetched from a bucket at once.
+const MAX_PREFETCHED: usize = 256;
 
 /// Inputs with 64 bits of their fingerprints. A collision can only make a command run.
 type List = Vec<(Input, u64)>;
@@ -215,6 +219,11 @@ impl<'a> Comparison<'a> {
         let mut failures: Vec<_> = self.refuted.unknown_to(pass, self.host).collect();
         // A node with a label signs each one twice.
         failures.dedup();
+        // In one round trip, and without the time limit for peers.
+        let shared = failures.iter().filter(|it| it.subject.topic() == pass.topic);
+        let lists = shared.take(MAX_PREFETCHED).map(|it| Ok(list_request(it.list)?.id()?));
+        let lists = lists.collect::<Result<Vec<_>, EvalError>>()?;
+        self.host.ask_bucket(BucketCall::Fetch(lists)).await?;
         let mut doubt = None;
         for failure in failures {
             let is_shared = failure.subject.topic() == pass.topic;

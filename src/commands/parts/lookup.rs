@@ -74,7 +74,11 @@ impl Lookup {
     async fn find(&self, host: &Host) -> Result<Found, Unrecordable> {
         let mut cache = Cache::new(host, &self.question);
         cache.downloads = Downloads::before_run(&self.question, Policy::Normal);
-        in_time(cache.begin(None)).await?;
+        if self.must_run {
+            in_time(cache.begin()).await?;
+        } else {
+            in_time(cache.begin_nearby(None)).await?;
+        }
         while !self.must_run && in_time(cache.next_answer()).await?.is_some() {
             // A test runner that tries again after a failure expects a real run.
             if let Some(used) = cache.used.take().filter(|it| it.reply.status.is_ok())

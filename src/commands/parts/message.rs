@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::key::identity::Identity;
-use crate::commands::key::question::Streams;
+use crate::commands::key::streams::Streams;
 use crate::observe::{Channel, Untracked};
 
 /// What a program printed, in order.

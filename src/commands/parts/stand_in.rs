@@ -9,7 +9,7 @@ use std::process::ExitStatus;
 
 use super::message::{Begin, Chunks, End, Message, Order, Terms};
 use crate::commands::key::identity::Identity;
-use crate::commands::key::question::Streams;
+use crate::commands::key::streams::Streams;
 use crate::commands::reasons::unrecordable::MAX_OUTPUT_BYTES;
 use crate::observe::{self, Access, Change, Channel, Command, EventSink, Process, Untracked};
 

@@ -28,6 +28,7 @@ use crate::commands::watcher::Observed;
 use crate::commands::watcher::output::Printed;
 use crate::commands::workspace::git::is_setting;
 use crate::memo::state::BaseDirs;
+use crate::node::bucket_calls::BUCKET_KEY_VAR;
 
 /// Any text may contain a shorter value by chance.
 const MIN_VALUE_LEN: usize = 6;
@@ -505,7 +506,11 @@ fn values_in(question: &Question, texts: &[&[u8]]) -> Vec<Input> {
 /// Answers are shared with other machines, so they must not contain the value of a variable such as
 /// `API_TOKEN`.
 fn reject_secrets(question: &Question, texts: &[&[u8]]) -> Result<(), Unrecordable> {
-    let mut secrets = question.env.iter().filter(|(name, _)| variables::is_secret(name));
+    // A command does not get a bucket key as a variable, but may get it in another way.
+    let key =
+        std::env::var(BUCKET_KEY_VAR).ok().map(|it| (BUCKET_KEY_VAR.into(), it.trim().into()));
+    let mut secrets =
+        question.env.iter().filter(|(name, _)| variables::is_secret(name)).chain(&key);
     let leaked = secrets.find(|(_, value)| {
         let finder = memmem::Finder::new(value.as_encoded_bytes());
         value.len() >= MIN_VALUE_LEN && texts.iter().any(|text| finder.find(text).is_some())

@@ -77,6 +77,7 @@ impl Watcher<'_> {
 fn count_without_warning(interpreter: &Path, sources: &BTreeSet<PathBuf>) -> io::Result<usize> {
     let mut command = Command::new(interpreter);
     command.args(["-I", "-S", "-B", "-Werror", "-c", COMPILE]);
+    command.env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn()?;
     let names: Vec<_> = sources.iter().map(|path| path.as_os_str().as_encoded_bytes()).collect();

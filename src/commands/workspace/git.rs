@@ -58,6 +58,7 @@ fn git(dir: &Path, args: &[&str]) -> Option<Vec<u8>> {
     let mut git = Command::new("git");
     // A hook of git sets these for its own checkout.
     git.env_remove("GIT_DIR").env_remove("GIT_WORK_TREE").env_remove("GIT_INDEX_FILE");
+    git.env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR);
     git.args(["-c", "core.fsmonitor="]).args(args).current_dir(dir).stdin(Stdio::null());
     git.output().ok().filter(|output| output.status.success()).map(|output| output.stdout)
 }

@@ -33,7 +33,7 @@ mod idle;
 pub(super) mod lease;
 pub(super) mod observations;
 pub(super) mod placement;
-mod timeouts;
+pub(super) mod timeouts;
 mod transfer;
 mod waiter;
 mod warm_up;

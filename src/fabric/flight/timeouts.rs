@@ -122,7 +122,7 @@ impl Fabric {
 
 /// A cheap hash of a program, the key of `Fabric::run_times`. Large programs with the same prefix
 /// and length collide, which only skews an estimate.
-fn program_key(program: &Program) -> u64 {
+pub(crate) fn program_key(program: &Program) -> u64 {
     const HASHED_PREFIX: usize = 1024;
     let mut hasher = blake3::Hasher::new();
     hasher.update(program.entry.as_bytes()).update(&[0, program.engine as u8]);

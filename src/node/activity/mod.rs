@@ -41,7 +41,7 @@ use self::metrics::Counters;
 #[cfg(feature = "cli")]
 pub(crate) use self::overview::{Disk, Machine, Overview, Problem, Summary, TURN_KIND};
 #[cfg(feature = "cli")]
-pub(crate) use self::roles::MachineRole;
+pub(crate) use self::roles::{BUCKET_KEY_ROLE, MachineRole};
 #[cfg(feature = "cli")]
 pub(crate) use self::savings::{BuildTool, Model, SavedCommand, Savings};
 use super::Node;

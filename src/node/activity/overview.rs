@@ -145,6 +145,10 @@ impl Node {
         let mut problems = problems(&status);
         problems.extend(disk.problem());
         problems.extend(isolation(&status));
+        #[cfg(feature = "bucket")]
+        if let Some(problem) = self.bucket().and_then(|bucket| bucket.problem()) {
+            problems.push(Problem::warning("bucket", problem.what, problem.remedy));
+        }
         if let Ok(count @ 1..) = self.inspect(|driver| driver.fabric.unstored_answers()).await {
             let what = format!("could not write {count} of the answers that it should keep");
             let remedy = "free some space on the disk; the keeper then catches up by itself";

@@ -6,6 +6,9 @@ use super::lookup::Hex;
 use crate::id::NodeId;
 use crate::node::Node;
 
+#[cfg(feature = "net")]
+pub(crate) const BUCKET_KEY_ROLE: &str = "bucket key";
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct MachineRole {
     pub(crate) node: Hex<NodeId>,
@@ -13,6 +16,7 @@ pub(crate) struct MachineRole {
     /// In words, such as `short-lived member`.
     pub(crate) role: String,
     pub(crate) label: Option<String>,
+    pub(crate) invited_by: Option<Hex<NodeId>>,
     /// Whether it was a keeper when it was last seen.
     pub(crate) is_keeper: bool,
     /// Whether it is expected back when it is away.
@@ -29,10 +33,17 @@ impl Node {
             return Vec::new();
         };
         let machines = self.machines().await.unwrap_or_default().into_iter();
+        let admissions: std::collections::BTreeMap<_, _> = members.admissions().collect();
         let roles = machines.map(|machine| MachineRole {
             node: Hex(machine.node),
-            role: machine.role().to_owned(),
+            role: if members.is_bucket_key(machine.node) {
+                BUCKET_KEY_ROLE
+            } else {
+                machine.role()
+            }
+            .to_owned(),
             label: members.label(machine.node).map(|label| label.to_string()),
+            invited_by: admissions.get(&machine.node).map(|it| Hex(it.invited_by)),
             is_keeper: machine.is_keeper,
             is_lasting: members.is_lasting_member(machine.node),
             last_seen: machine.last_seen.map(|micros| micros / 1_000_000),

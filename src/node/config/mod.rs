@@ -8,6 +8,7 @@
 //!
 //! Invariant: only the process that holds the directory's lock writes the file.
 
+pub(crate) mod bucket;
 mod file;
 mod former;
 #[cfg(test)]
@@ -183,6 +184,11 @@ impl Config {
         &self.values.accept
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn bucket(&self) -> &bucket::BucketSettings {
+        &self.values.bucket
+    }
+
     /// The path of the file, which need not exist.
     pub(crate) fn path(&self) -> PathBuf {
         self.directory.join(FILE)
@@ -309,6 +315,13 @@ impl NodeBuilder {
         self.home = self.home.or_else(|| Some(values.home.clone()).filter(|it| !it.is_empty()));
         self.stream_profiles.get_or_insert_with(|| values.stream_profiles.clone());
         self.name = Some(values.name.clone());
+        #[cfg(feature = "bucket")]
+        {
+            self.bucket = Some(values.bucket.clone());
+        }
+        if values.bucket.address.is_some() && !cfg!(feature = "bucket") {
+            warn!("this build lacks the feature `bucket`, and does not use the bucket");
+        }
         #[cfg(feature = "wasm")]
         {
             use crate::evaluator::wasm::Compilation;

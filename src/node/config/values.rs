@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::bucket::{BucketSettings, parse_endpoint, parse_region};
 use crate::id::NodeId;
 use crate::message::MAX_MACHINE_NAME;
 use crate::request::{Accept, Label, Name};
@@ -23,6 +24,7 @@ pub(super) struct Values {
     pub(super) patience: Option<Duration>,
     pub(super) disk_budget: Option<u64>,
     pub(super) keep: bool,
+    pub(super) bucket: BucketSettings,
     pub(super) memory: usize,
     pub(super) gpu: bool,
     pub(super) grants: Vec<Name>,
@@ -50,6 +52,7 @@ impl Values {
             _ => Err("expected one value, not a list".to_owned()),
         };
         let unless_auto = || one().map(|word| (word != "auto").then_some(word));
+        let unless_empty = || one().map(|word| (!word.is_empty()).then_some(word));
         match key {
             "name" => self.name = parse_name(one()?)?,
             "listen" => self.listen = each(words, "IP:PORT")?,
@@ -65,6 +68,17 @@ impl Values {
             "patience" => self.patience = unless_auto()?.map(parse_time).transpose()?,
             "disk_budget" => self.disk_budget = unless_auto()?.map(parse_budget).transpose()?,
             "keep" => self.keep = parse_switch(one()?)?,
+            "bucket" => self.bucket.address = unless_empty()?.map(str::parse).transpose()?,
+            "bucket_endpoint" => {
+                self.bucket.endpoint = unless_empty()?.map(parse_endpoint).transpose()?;
+            }
+            "bucket_region" => {
+                self.bucket.region = unless_empty()?.map(parse_region).transpose()?
+            }
+            "founder" => {
+                let founder = unless_empty()?.map(str::parse).transpose();
+                self.bucket.founder = founder.map_err(|_| "expected 64 hexadecimal digits")?;
+            }
             "memory" => self.memory = usize::try_from(parse_budget(one()?)?).unwrap_or(usize::MAX),
             "gpu" => self.gpu = parse_switch(one()?)?,
             "grants" => self.grants = each(words, "the name of a capability")?,

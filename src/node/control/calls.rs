@@ -26,6 +26,7 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::membership::Role;
 use crate::message::{ListHash, Subject, Topic};
 use crate::node::activity::ActivityCall;
+use crate::node::bucket_calls::{BucketCall, BucketResponse};
 use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
 use crate::node::fleet::machines::Machine;
 use crate::node::forget::CallResults;
@@ -248,6 +249,12 @@ pub(crate) fn accept_setting() -> Typed<Accept> {
 
 pub(crate) fn any_retracted(answers: Vec<PartAnswer>, accept: Option<Accept>) -> Typed<bool> {
     trust!(TrustCall::AnyRetracted(answers, accept), TrustResponse::AnyRetracted(any) => any)
+}
+
+pub(crate) fn bucket(call: BucketCall) -> Typed<BucketResponse> {
+    let makes_key = matches!(call, BucketCall::MakeKey(_));
+    let typed = typed!(Call::Bucket(call), Response::Bucket(response) => response);
+    if makes_key { typed.once() } else { typed }
 }
 
 pub(crate) fn usable_labels() -> Typed<Vec<Option<Label>>> {

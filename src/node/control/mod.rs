@@ -95,6 +95,13 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
             Response::Answer(Box::new(node.get_on_terms(id, accept, terms).await?))
         }
         Call::WithdrawReplaced(id) => node.withdraw_replaced(id).await.map(|()| Response::Done)?,
+        #[cfg(feature = "bucket")]
+        Call::Bucket(call) => match node.bucket_call(call).await {
+            Err(super::FleetError::Node(error)) => return Err(error.into()),
+            response => Response::Bucket(response?),
+        },
+        #[cfg(not(feature = "bucket"))]
+        Call::Bucket(_) => Response::Bucket(super::bucket_calls::BucketResponse::NoBucket),
         Call::Trust(call) => match node.trust_call(call).await {
             // Clients fail over only on errors of this type.
             Err(super::FleetError::Node(error)) => return Err(error.into()),

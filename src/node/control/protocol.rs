@@ -37,6 +37,7 @@ use crate::fabric::Delay;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_PAYLOAD;
 use crate::membership::Role;
+use crate::node::bucket_calls::{BucketCall, BucketResponse};
 use crate::node::fleet::calls::{FleetCall, FleetResponse};
 use crate::node::forget::CallResults;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
@@ -141,6 +142,8 @@ pub(crate) enum Call {
     ForgetResults(CallResults),
     /// As `WithdrawReplaced`, but only the earlier observations of that very question.
     WithdrawExpired(ContentId),
+    /// See [`BucketCall`].
+    Bucket(BucketCall),
 }
 
 impl Call {
@@ -161,6 +164,7 @@ impl Call {
             | Self::ForgetResults(_)
             | Self::WithdrawExpired(_)
             | Self::Trust(_)
+            | Self::Bucket(_)
             | Self::Delay(..)
             | Self::DeviceClass(..) => 14,
             _ => OLDEST_VERSION,
@@ -212,6 +216,7 @@ pub(crate) enum Response {
     Trust(TrustResponse),
     Delay(Option<Delay>),
     DeviceClass(Name),
+    Bucket(BucketResponse),
 }
 
 /// Why a node did not do what a client asked.

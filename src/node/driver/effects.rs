@@ -384,6 +384,11 @@ impl Effects for NodeEffects {
             spawn(&self.node.inner.runtime, async move {
                 let metadata = Observation::of(id, &resolved, &evaluated, node.unix_micros());
                 let recorded = node.record_with_retry(metadata, evaluated.reply).await;
+                // Its callers may have left.
+                #[cfg(feature = "bucket")]
+                if let Some(bucket) = node.bucket_for(&resolved.request) {
+                    bucket.offer_one(id, true);
+                }
                 // The loop may have ended.
                 drop(node.tell_fabric(Input::Recorded(flight, recorded)).await);
             });

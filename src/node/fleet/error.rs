@@ -103,7 +103,7 @@ impl FleetError {
             Self::NotYours { .. } => {
                 "run `evalmesh peers expel` on one of these, or on an administrator"
             }
-            Self::NoNetwork => "start it with `evalmesh up`",
+            Self::NoNetwork => "start it with `evalmesh up`, and without `founder` or a bucket key",
             Self::Network(_) => "stop the node, and start it with another --listen",
             Self::NotRecorded(_) => "check the space and the permissions of the data directory",
             Self::Node(error) => return error.hint(),

@@ -116,19 +116,48 @@ pub(crate) struct FleetFile {
     fleet: Mutex<Option<Fleet>>,
     /// Whether the last [`Self::update`] has failed, as on a full disk.
     pub(crate) is_behind: AtomicBool,
+    /// Whether the node knows its fleet only from a bucket.
+    pub(crate) has_no_peers: bool,
 }
 
 impl FleetFile {
     pub(crate) fn open(data_dir: Option<&Path>) -> Result<Self, FleetFileError> {
         let path = data_dir.map(|directory| directory.join(FILE));
         let fleet = path.as_deref().map(load).transpose()?.flatten();
-        Ok(Self { path, fleet: Mutex::new(fleet), is_behind: false.into() })
+        Ok(Self { path, fleet: Mutex::new(fleet), is_behind: false.into(), has_no_peers: false })
+    }
+
+    /// The file `bucket-fleet`, with what a node has learned from a bucket. It begins as `initial`.
+    #[cfg(feature = "bucket")]
+    pub(crate) fn without_peers(
+        data_dir: Option<&Path>,
+        initial: Fleet,
+    ) -> Result<Self, FleetFileError> {
+        let path = data_dir.map(|directory| directory.join("bucket-fleet"));
+        let stored = path.as_deref().map(load).transpose()?.flatten();
+        let mut fleet = initial.clone();
+        if let Some(stored) = stored.filter(|it| it.founder == initial.founder) {
+            fleet = stored;
+            fleet.grants.extend(initial.grants);
+            fleet.labels.extend(initial.labels);
+        }
+        Ok(Self {
+            path,
+            fleet: Mutex::new(Some(fleet)),
+            is_behind: false.into(),
+            has_no_peers: true,
+        })
     }
 
     /// Without a file.
     #[cfg(feature = "sim")]
     pub(crate) fn in_memory(fleet: Fleet) -> Self {
-        Self { path: None, fleet: Mutex::new(Some(fleet)), is_behind: false.into() }
+        Self {
+            path: None,
+            fleet: Mutex::new(Some(fleet)),
+            is_behind: false.into(),
+            has_no_peers: false,
+        }
     }
 
     /// What is known of the fleet. Waits while the file is written.

@@ -98,12 +98,31 @@ impl Node {
             has_room.then_some((fleet.founder, fleet.secret)).ok_or(FleetError::TooManyInvitations)
         };
         let (founder, secret) = self.change_fleet(add_invitation).await?;
-        if !self.inspect(|driver| driver.effects.peers.is_up()).await? {
-            // The network is not running yet. `None`: there is no inviter to dial.
-            self.with_loop_paused(|driver| start_network(driver, None)).await?;
-        }
+        self.ensure_network().await?;
         let addresses = self.invitation_addresses().await?;
         Ok(Invitation { addresses, inviter: me, founder, secret, token })
+    }
+
+    /// Founds a fleet without an invitation, unless this node is in one.
+    #[cfg(feature = "bucket")]
+    pub(in crate::node) async fn found_fleet(&self) -> Result<(), FleetError> {
+        self.network_identity()?;
+        let secret = random().map_err(|error| FleetError::NotRecorded(error.to_string()))?;
+        let new = Fleet::new(self.id(), secret);
+        let found = |stored: &mut Option<Fleet>| {
+            stored.get_or_insert(new);
+            Ok(())
+        };
+        self.change_fleet(found).await?;
+        self.ensure_network().await
+    }
+
+    async fn ensure_network(&self) -> Result<(), FleetError> {
+        if self.inspect(|driver| driver.effects.peers.is_up()).await? {
+            return Ok(());
+        }
+        // `None`: there is no inviter to dial.
+        self.with_loop_paused(|driver| start_network(driver, None)).await
     }
 
     /// Joins a fleet, and leaves the one that this node was in. If it is not admitted, nothing
@@ -222,7 +241,7 @@ impl Node {
         Ok(listed.chain(readers).filter(is_absent).collect())
     }
 
-    async fn members(&self) -> Result<Arc<Members>, EvalError> {
+    pub(in crate::node) async fn members(&self) -> Result<Arc<Members>, EvalError> {
         self.inspect(|driver| Arc::clone(driver.fabric.members())).await
     }
 

@@ -116,6 +116,7 @@ impl Command {
         }
         let dir = workspace.name(&self.dir)?;
         let mut child = std::process::Command::new(&self.argv[0]);
+        child.env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR);
         let reason = match self.call.sample.filter(|_| policy != Policy::Disabled) {
             None => "the tool runs for each call".to_owned(),
             #[cfg(all(unix, feature = "cli"))]

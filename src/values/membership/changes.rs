@@ -78,6 +78,26 @@ impl Members {
         self.sign_note(signer, Note::new(Kind::Left, number, me), FINAL)
     }
 
+    /// Says that the signer is a bucket key: a member that has left before it ever came.
+    #[cfg(feature = "bucket")]
+    pub(crate) fn declare_bucket_key(&self, signer: &dyn Signer) -> Grant {
+        self.sign_note(signer, Note::new(Kind::Left, FINAL, signer.node()), FINAL)
+    }
+
+    pub(crate) fn is_bucket_key(&self, node: NodeId) -> bool {
+        self.departures.contains(&Note::new(Kind::Left, FINAL, node))
+    }
+
+    /// The grants that make a node an administrator. The founder needs none.
+    #[cfg(feature = "bucket")]
+    pub(crate) fn appointment(&self, node: NodeId) -> Vec<Grant> {
+        let Some(grant) = self.current_grant(self.founder, node, Role::Member) else {
+            return Vec::new();
+        };
+        let note = Note::new(Kind::Appointed, grant.version, node).subject();
+        self.grants_between(self.founder, note).chain([grant]).copied().collect()
+    }
+
     /// Voids the signer's short-lived grants that have ended. `None` if nothing is due.
     pub(super) fn expire(&self, signer: &dyn Signer, now: u64) -> Option<Grant> {
         let me = signer.node();

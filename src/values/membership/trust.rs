@@ -16,7 +16,7 @@ use crate::id::NodeId;
 use crate::record::Record;
 
 /// The time allowed for an expulsion to reach all connected nodes.
-const REVOCATION_DELAY_MICROS: u64 = 60_000_000;
+pub(crate) const REVOCATION_DELAY_MICROS: u64 = 60_000_000;
 
 /// What a node needs to decide whether it trusts a record.
 #[derive(Debug, Clone)]

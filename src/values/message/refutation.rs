@@ -218,6 +218,16 @@ impl Refutation {
     }
 }
 
+impl Retraction {
+    /// Whether a node that gets this from the member `sender` stores it, whatever its kind is.
+    pub(crate) fn is_taken_from(&self, sender: NodeId, members: &Members) -> bool {
+        match Refutation::of(self) {
+            Some(refutation) if !self.of_anybody => refutation.is_authorized(members, sender),
+            _ => self.is_authorized(members, sender),
+        }
+    }
+}
+
 fn hash(label: Option<Label>) -> LabelHash {
     LabelHash(label.map_or([0; 6], |label| padded(Digest::of(label.as_bytes()).as_bytes())))
 }

@@ -25,6 +25,9 @@ pub(super) fn check(
     if running.is_none() {
         check_cache_port(findings, directory);
     }
+    if !is_in_fleet && status.is_some_and(|it| it.fleet.is_some()) {
+        return findings.ok("fleet", "this machine knows its fleet only from the bucket");
+    }
     if !is_in_fleet {
         return findings.ok("fleet", "this machine is alone; `evalmesh invite` adds another");
     }

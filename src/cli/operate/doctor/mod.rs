@@ -2,6 +2,7 @@
 //!
 //! Invariant: it changes nothing, and starts no node.
 
+mod bucket;
 mod fleet;
 mod machine;
 mod trust;
@@ -91,6 +92,7 @@ async fn examine(directory: &Path) -> Findings {
     machine::check_disk(&mut findings, directory, summary);
     if let Ok(config) = &config {
         fleet::check(&mut findings, directory, config, running.as_ref());
+        bucket::check(&mut findings, config.bucket(), running.as_ref().map(|it| &it.node)).await;
         #[cfg(feature = "gpu")]
         machine::check_gpus(&mut findings, config, running.as_ref().map(|it| &it.node)).await;
     }
@@ -100,7 +102,9 @@ async fn examine(directory: &Path) -> Findings {
         }
         trust::check(&mut findings, &running.node, &Names::saved(directory)).await;
     }
-    for problem in summary.iter().flat_map(|summary| &summary.problems) {
+    let problems = summary.iter().flat_map(|summary| &summary.problems);
+    // The bucket has been tried since.
+    for problem in problems.filter(|it| it.topic != bucket::CHECK) {
         findings.add(problem.clone());
     }
     findings

@@ -17,6 +17,7 @@ pub(crate) struct Before {
     fingerprints: Fingerprints,
     looked_up_at: SystemTime,
     start: Start,
+    bucket: super::BucketIndex,
     pub(crate) was_refuted: bool,
 }
 
@@ -35,8 +36,8 @@ impl Before {
 impl Cache<'_> {
     pub(crate) fn suspend(self) -> Before {
         let was_refuted = self.was_refuted();
-        let Self { states, fingerprints, looked_up_at, start, .. } = self;
-        Before { states, fingerprints, looked_up_at, start, was_refuted }
+        let Self { states, fingerprints, looked_up_at, start, bucket, .. } = self;
+        Before { states, fingerprints, looked_up_at, start, bucket, was_refuted }
     }
 
     pub(crate) fn resume(&mut self, before: Before) {
@@ -44,6 +45,7 @@ impl Cache<'_> {
         self.fingerprints = before.fingerprints;
         self.looked_up_at = before.looked_up_at;
         self.start = before.start;
+        self.bucket = before.bucket;
     }
 
     /// Whether a run has found one of its inputs otherwise than the lookup did.

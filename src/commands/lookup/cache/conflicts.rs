@@ -65,6 +65,9 @@ impl Cache<'_> {
         self.start.learn(&self.refuted);
         self.start.learn_unaccepted(&self.refuted);
         if !self.refuted.is_empty() {
+            if self.load_bucket_index().await? {
+                Box::pin(self.queue_lists(false)).await?;
+            }
             if self.lacks_lists_of_failures {
                 Box::pin(self.queue_lists(true)).await?;
             }

@@ -24,7 +24,7 @@ use crate::request::{Accept, Terms};
 impl Cache<'_> {
     /// See [`crate::commands::forget`].
     pub(crate) async fn forget(&mut self) -> Result<Forgotten, EvalError> {
-        self.begin(None).await?;
+        self.begin().await?;
         let mut digests = BTreeSet::new();
         while self.next_state().await?.is_some() {
             let list = self.latest.iter().flat_map(|(_, list)| list);
@@ -40,7 +40,7 @@ impl Cache<'_> {
         // The cutoff also covers the answers that the caller does not accept.
         let anybody = self.host.accept(Accept::Members);
         let mut of_anybody = Cache::new(&anybody, self.question);
-        of_anybody.begin(None).await?;
+        of_anybody.begin().await?;
         of_anybody.find_all_states().await?;
         parts.extend(of_anybody.parts(call, &digests).await?);
         let of_parts: BTreeMap<_, _> =

@@ -5,7 +5,7 @@
 
 use super::{ANSWER_KIND, Cache, State};
 use crate::commands::key::input::{CAPTURE, Input, Inputs, Kind};
-use crate::commands::key::question::Streams;
+use crate::commands::key::streams::Streams;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::memo::entry::{self, Entry, Key};
@@ -53,7 +53,7 @@ impl<'a> Cache<'a> {
         Ok(())
     }
 
-    fn note_of_streams(&self, state: State) -> Result<Entry<'a>, EvalError> {
+    pub(super) fn note_of_streams(&self, state: State) -> Result<Entry<'a>, EvalError> {
         let key = Key::new("piped").and(state.digest).and(self.question.variables.digest());
         // The tests get this variable, and it is in the key only at a terminal.
         let is_dumb = self.question.variable("TERM").is_none_or(|it| it == "dumb");

@@ -34,6 +34,8 @@ const ADDED: &[(&str, u8)] = &[
     ("Response::Delay", 14),
     ("Call::DeviceClass", 14),
     ("Response::DeviceClass", 14),
+    ("Call::Bucket", 14),
+    ("Response::Bucket", 14),
     ("ToNode::EvalOnTerms", TERMS_VERSION),
 ];
 

@@ -201,6 +201,9 @@ impl Node {
 
     /// Tells the fleet, and forgets it. The node goes on alone.
     async fn leave(&self, is_forced: bool) -> Result<FleetResponse, FleetError> {
+        if self.inner.fleet.has_no_peers {
+            return Err(FleetError::NoNetwork);
+        }
         let (me, members) = (self.id(), self.members().await?);
         let others = members.admissions().map(|(node, _)| node);
         let others: Vec<_> = others

@@ -67,6 +67,9 @@ impl MachineList {
         }
         for (&node, machine) in &mut *known {
             machine.member_until = members.member_until(node);
+            if let Some(label) = members.label(node).filter(|_| members.is_bucket_key(node)) {
+                machine.name = Some(format!("bucket-key-{label}"));
+            }
             machine.standing = match members.role(node) {
                 _ if node == members.founder() => Standing::Founder,
                 Some(_) if members.access(node).is_none() => Standing::Left,
@@ -178,11 +181,21 @@ impl Node {
     }
 
     /// Merges grants that this node has signed, and saves them.
-    pub(super) async fn publish(&self, grants: Vec<Grant>) -> Result<(), FleetError> {
+    pub(in crate::node) async fn publish(&self, grants: Vec<Grant>) -> Result<(), FleetError> {
+        // What a member has said there counts only if this node hears of it before that member goes.
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            bucket.read_before_change().await;
+        }
         self.tell_fabric(Input::grants_issued(self.id(), grants)).await?;
         // The loop handles events in order, so it has merged them when this returns.
         self.members().await?;
         // Even an empty change saves the current membership.
-        self.change_fleet(|_| Ok(())).await
+        let saved = self.change_fleet(|_| Ok(())).await;
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            bucket.publish().await;
+        }
+        saved
     }
 }
