@@ -144,7 +144,10 @@ impl Refutations {
             let count = told.entry(subject.topic()).or_default();
             *count += 1;
             if *count < MAX_FAILURES {
-                let signer = subject.topic().signed_by(by);
+                // The jobs of a bucket key do not know of each other's failures.
+                let is_shared = self.trust.members.is_bucket_key(by);
+                let topic = if is_shared { Topic::of(subject.id()) } else { subject.topic() };
+                let signer = topic.signed_by(by);
                 failures.push(FailedRun { subject, list: failure.list(), signer, at });
             } else if *count == MAX_FAILURES {
                 // One with unknown inputs stands for all the rest.

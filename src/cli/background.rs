@@ -175,7 +175,7 @@ struct Spawned {
 /// Connects to the node on this directory. Starts one in the background if there is none.
 pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
     let client = connect_or_spawn(directory).await?;
-    client.check_bucket_key().await?;
+    client.check_bucket(directory).await?;
     Ok(client)
 }
 
@@ -372,8 +372,7 @@ pub(super) fn inherited_variables(directory: &Path) -> impl Iterator<Item = (OsS
     let has_bucket = Config::load(directory).is_ok_and(|it| it.bucket().address.is_some());
     // The process runs in another directory.
     let anchored = |(name, value): (OsString, OsString)| {
-        let is_file =
-            name.to_str().is_some_and(|it| it.starts_with("AWS_") && it.ends_with("_FILE"));
+        let is_file = name.as_encoded_bytes().ends_with(b"_FILE");
         match std::path::absolute(&value) {
             Ok(path) if is_file && path.exists() => (name, path.into()),
             _ => (name, value),

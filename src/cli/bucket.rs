@@ -33,21 +33,45 @@ pub(super) fn with_hint(BucketProblem { what, remedy }: &BucketProblem) -> Strin
     printable(&format!("{what} (hint: {remedy})"))
 }
 
+/// Whether the node has a bucket, or knows that others in its fleet have.
+pub(super) async fn is_in_use(node: &Host) -> bool {
+    let response = Box::pin(node.call(calls::bucket(BucketCall::Status))).await;
+    response.is_ok_and(|it| it != BucketResponse::NoBucket)
+}
+
 pub(super) async fn warn_of_problem(node: &Host) {
-    if let Some(problem) = status(node, BucketCall::Status).await.and_then(|it| it.problem) {
-        note!("evalmesh: warning: {}", with_hint(&problem));
-    }
+    warn(node, BucketCall::Status).await;
 }
 
 /// After a retraction or a change of the fleet: says so if the users of the bucket cannot know.
 pub(super) async fn warn_unless_published(node: &Host) {
-    let Some(status) = status(node, BucketCall::Check).await else { return };
-    if let Some(problem) = &status.problem {
-        note!("evalmesh: warning: {}", with_hint(problem));
+    if !warn(node, BucketCall::Check).await {
+        note!("evalmesh: warning: {NOT_PUBLISHED}");
     }
-    if !status.has_statements {
-        note!("evalmesh: warning: the bucket learns of this only when a member can write to it");
+}
+
+/// Returns `false` if a bucket may lack this node's statements.
+async fn warn(node: &Host, call: BucketCall) -> bool {
+    let (problem, has_statements) = match Box::pin(node.call(calls::bucket(call))).await {
+        Ok(BucketResponse::Status(status)) => (status.problem, status.has_statements),
+        Ok(BucketResponse::OnlyOthers(problem)) => (Some(*problem), false),
+        _ => return true,
+    };
+    if let Some(problem) = problem {
+        note!("evalmesh: warning: {}", with_hint(&problem));
     }
+    has_statements
+}
+
+/// After an expulsion or a demotion, in a fleet for which [`is_in_use`] held before.
+pub(super) async fn note_removal(node: &Host) {
+    // That may have ended the last bucket key.
+    if is_in_use(node).await {
+        warn_unless_published(node).await;
+    } else {
+        note!("evalmesh: warning: {NOT_PUBLISHED}");
+    }
+    note!("hint: if it could write to the bucket, change those credentials too");
 }
 
 pub(super) async fn make_key(node: &Host, label: Label) -> Result<u8, Failure> {
@@ -75,3 +99,5 @@ pub(super) async fn make_key(node: &Host, label: Label) -> Result<u8, Failure> {
     warn_of_problem(node).await;
     Ok(exit::OK)
 }
+
+const NOT_PUBLISHED: &str = "the bucket learns of this only from a member that can write to it";

@@ -59,7 +59,7 @@ impl NodeArgs {
             }
             client => {
                 let client = client?;
-                client.check_bucket_key().await?;
+                client.check_bucket(&directory).await?;
                 Ok(self.with_failover(&directory, client))
             }
         }
@@ -110,7 +110,7 @@ async fn connect(directory: &Path, may_start: bool) -> Result<Client, Failure> {
         background::connect(directory).await
     } else {
         let client = Client::connect(directory).await?;
-        client.check_bucket_key().await?;
+        client.check_bucket(directory).await?;
         Ok(client)
     }
 }

@@ -138,7 +138,7 @@ async fn connect_or_start(
         match silence::connect(directory).await {
             Ok(client) => {
                 #[cfg(feature = "bucket")]
-                client.check_bucket_key().await?;
+                client.check_bucket(directory).await?;
                 return Ok(client.into());
             }
             Err(ClientError::NotRunning(_)) => {}

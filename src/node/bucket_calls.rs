@@ -21,6 +21,7 @@ pub(crate) enum BucketCall {
     /// Fetches those of these answers that the node lacks, all at once.
     Fetch(Vec<ContentId>),
     Offer(Offer),
+    Setup,
     Status,
     /// Tries the bucket even if it has failed lately, and gives the status.
     Check,
@@ -46,10 +47,15 @@ pub(crate) struct Offer {
 pub(crate) enum BucketResponse {
     NoBucket,
     Done,
-    Loaded { has_entries: bool },
+    Loaded {
+        has_entries: bool,
+    },
+    Setup(Box<BucketSetup>),
     Status(Box<BucketStatus>),
     Key(Box<NewKey>),
     NotAdministrator,
+    /// In place of the status: this node has no bucket, but its fleet has bucket keys.
+    OnlyOthers(Box<BucketProblem>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +63,16 @@ pub(crate) struct NewKey {
     pub(crate) text: String,
     pub(crate) node: NodeId,
     pub(crate) founder: NodeId,
+}
+
+/// What a node was started with.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BucketSetup {
+    pub(crate) address: String,
+    pub(crate) endpoint: Option<String>,
+    pub(crate) founder: NodeId,
+    /// The id of its bucket key.
+    pub(crate) key: Option<NodeId>,
 }
 
 /// The counts are of ledger records and requests since the node's start.

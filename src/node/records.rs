@@ -60,13 +60,18 @@ impl Node {
         evaluated.mark_if_local(&resolved.request);
         #[cfg(feature = "bucket")]
         let bucket = self.bucket_for(&resolved.request);
-        let (cassette, producer, now) = (self.cassette().clone(), self.id(), self.unix_micros());
+        // This handle must not keep the node alive: it could not stop on its own thread.
+        let node = Self { inner: std::sync::Arc::clone(&self.inner), _guard: None };
+        let (producer, now) = (self.id(), self.unix_micros());
         let (id, record, payloads) = self
             .run_blocking(move || {
+                #[cfg(feature = "bucket")]
+                node.check_for_secrets(&evaluated.reply)?;
+                let cassette = node.cassette();
                 let id = resolved.request.id()?;
                 evaluated.reply.files.sort_by(|a, b| a.path.cmp(&b.path));
                 let payloads =
-                    evaluated.reply.payloads().map(|payload| to_ledger_blob(&cassette, payload));
+                    evaluated.reply.payloads().map(|payload| to_ledger_blob(cassette, payload));
                 let payloads = payloads.collect::<Result<Vec<_>, _>>()?;
                 evaluated.reply.facts.host = cassette.labelled_host(&evaluated.reply.facts, now);
                 // If the latest answer wins, this one must be later than all others, whatever the
@@ -190,6 +195,8 @@ impl Node {
             let (done, recorded) = oneshot::channel();
             let (node, mut metadata, mut reply) = (self.clone(), metadata.clone(), reply.clone());
             let write_record = move || {
+                #[cfg(feature = "bucket")]
+                node.check_for_secrets(&reply)?;
                 // As in `record_evaluated`: if the latest answer wins, make this one the latest.
                 node.cassette().date(&mut metadata, &mut reply.facts);
                 let done = move |result| drop(done.send(result));

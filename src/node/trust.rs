@@ -51,6 +51,8 @@ pub(crate) enum TrustCall {
     Replace(Vec<ContentId>),
     /// The node's own `accept`.
     Setting,
+    /// Whether any answer to this question has a signed retraction. This node need not hold it.
+    HasRetraction(ContentId),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +118,10 @@ impl Node {
                 TrustResponse::AnyRetracted(any.await?)
             }
             TrustCall::Replace(ids) => self.replace(ids).await.map(|()| TrustResponse::Signed)?,
+            TrustCall::HasRetraction(id) => {
+                let has = self.run_blocking(move || Ok(node.cassette().has_signed_retraction(id)));
+                TrustResponse::AnyRetracted(has.await?)
+            }
             TrustCall::Setting => TrustResponse::Setting(self.inner.accept.clone()),
             TrustCall::Reported => TrustResponse::Disagreements(self.disagreements().await?),
             TrustCall::Refute(findings) => {

@@ -36,7 +36,7 @@ def outer() -> str:
     return inner() + os.urandom(8).hex()
 
 if sys.argv[1:]:
-    inner.refresh()
+    inner.options(policy="write-only")()
 print(outer())
 """
 
@@ -202,7 +202,8 @@ class Distrust(Case):
             self.assertIn(HIT, machine.test())
         self.expel_key()
         let_statements_age()
-        for machine in [*running, self.pull_request(), self.pull_request().write("input", "refuted")]:
+        new = [self.pull_request(), self.pull_request().write("input", "refuted")]
+        for machine in running + new:
             self.assertIn(MISS, machine.test())
         self.assertRegex(whole_job(self.job()), f"(?s)was expelled.*{MISS}")
 
@@ -222,8 +223,46 @@ class Distrust(Case):
 
     def test_an_administrator_forgets_what_only_the_bucket_has(self):
         whole_job(self.job())
-        self.assertIn("retracted", self.founder.run("run", "--forget", "sh", "test.sh"))
+        self.founder.env["EVALMESH_ACCEPT"] = "own"
+        self.founder.run("run", "--forget", "sh", "test.sh")
         self.assertIn(MISS, self.job().test())
+
+    def test_forget_says_so_if_it_may_have_missed_an_answer(self):
+        self.assertIn("may have one", self.founder.run("run", "--forget", "sh", "test.sh"))
+        self.assertIn("not retracted", self.founder.run("forget", "ab" * 32, status=None))
+        self.founder.run("stop")
+        self.founder.env["EVALMESH_BUCKET"] = ""
+        self.assertIn("the fleet uses a bucket", self.founder.test())
+
+    def test_a_forgotten_answer_is_not_green_where_it_never_was(self):
+        (job := self.job()).test()
+        [answer] = re.findall("[0-9a-f]{64}", job.run("run", "--explain", "sh", "test.sh"))
+        job.run("stop")
+        self.founder.run("forget", answer)
+        self.job().run("ran", "sh", "test.sh", status=1)
+
+    def test_a_refutation_that_nobody_could_pass_on_brings_no_answer_back(self):
+        self.founder.run("invite", "list")
+        [old] = re.findall("[0-9a-f]{10}(?= +bucket-key)", self.founder.run("peers", "--all"))
+        new = self.fleet.new_key("ci")
+        self.founder.run("stop")
+        whole_job(self.job(EVALMESH_BUCKET_KEY=new))
+        whole_job(self.job().write("broken", ""), "--fresh", status=1)
+        self.proxy.fault = lambda _: 503
+        self.founder.run("invite", "list")
+        self.assertIn("learns of this only", self.founder.run("peers", "expel", old))
+        self.proxy.fault = lambda _: None
+        self.founder.run("stop")
+        self.assertRegex(self.job(EVALMESH_BUCKET_KEY=new).test(), f"(?s)without the right.*{MISS}")
+
+    def test_no_step_or_tool_uploads_the_key_or_the_credentials(self):
+        for secret in [self.fleet.key, server.WRITER[1]]:
+            job = self.job().write("input", secret).write("tools.py", TOOLS)
+            self.assertIn("not cached", job.test())
+            first = job.spawn(sys.executable, "tools.py")
+            self.assertNotEqual(job.spawn(sys.executable, "tools.py"), first)
+            del job.env["EVALMESH_BUCKET_KEY"], job.env["AWS_SECRET_ACCESS_KEY"]
+            self.assertRegex(job.test(), "not cached: .*key or credentials")
 
     def test_answers_are_not_used_without_all_statements(self):
         whole_job(self.job())
@@ -251,14 +290,18 @@ class Distrust(Case):
         for secret in [seed, *map(str.encode, [seed.hex(), self.fleet.key[:60], server.WRITER[1]])]:
             self.assertFalse(secret in everything, secret)
 
-    def test_a_job_does_not_use_a_node_that_lacks_its_key(self):
+    def test_a_job_does_not_use_a_node_with_other_settings(self):
         whole_job(self.founder)
         machine = self.pull_request()
         self.assertIn(HIT, machine.test())
+        for name, value in [("FOUNDER", "ab" * 32), ("BUCKET", "s3://cache/other")]:
+            told = machine.spawn("env", f"EVALMESH_{name}={value}", EVALMESH, "run", "-v", "true")
+            self.assertIn(f"has another `{name.lower()}`", told)
         machine.env["EVALMESH_BUCKET_KEY"] = self.fleet.key
         for _ in ["running", "stopped"]:
             self.assertIn("never used without this key", whole_job(machine))
-        self.assertIn("not the whole line", self.job(EVALMESH_BUCKET_KEY=self.fleet.key[:-9]).test())
+        cut = self.job(EVALMESH_BUCKET_KEY=self.fleet.key[:-9])
+        self.assertIn("not the whole line", cut.test())
 
 
 class Faults(Case):
@@ -311,7 +354,8 @@ class Faults(Case):
         whole_job(self.job())
         key, secret = server.READER
         expires = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 100))
-        issued = {"Version": 1, "AccessKeyId": key, "SecretAccessKey": secret, "Expiration": expires}
+        issued = {"Version": 1, "AccessKeyId": key, "SecretAccessKey": secret,
+                  "Expiration": expires}
         for name, text in [
             ("credentials", f"aws_access_key_id = {key}\naws_secret_access_key = {secret}"),
             ("config", "credential_process = sh HOME/app/issue.sh"),
@@ -319,7 +363,7 @@ class Faults(Case):
             machine = self.pull_request(**credentials(("", "")))
             machine.write("issue.sh", f"echo '{json.dumps(issued)}'; echo >> ~/issued")
             (machine.home / ".aws").mkdir()
-            text = re.sub("HOME", str(machine.home), text)
+            text = text.replace("HOME", str(machine.home))
             (machine.home / ".aws" / name).write_text(f"[default]\n{text}\n")
             self.assertIn(HIT, machine.test())
         self.assertGreater(len((machine.home / "issued").read_text()), 1)

@@ -14,7 +14,6 @@ use crate::commands::input_name;
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::membership::Role;
-use crate::node::bucket_calls::BucketCall;
 use crate::node::control::calls;
 use crate::node::fleet::machines::Standing;
 use crate::tools::Forget;
@@ -59,6 +58,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
         if let Some(id) = args.id
             && let Some(is_cleared) = refuted::clear(&node, id).await?
         {
+            crate::cli::bucket::warn_unless_published(&node).await;
             node.close().await;
             return refuted::report(is_cleared);
         }
@@ -113,6 +113,11 @@ async fn retract(
     let count = retracted.len();
     print_text(&format!("{count} answer{} retracted\n", if count == 1 { "" } else { "s" }))?;
     note_reach(node, retracted).await;
+    if matches!(what, Forget::Dependants(_) | Forget::AnswerAndDependants(_))
+        && crate::cli::bucket::is_in_use(node).await
+    {
+        note!("evalmesh: warning: dependants that only the bucket or its other users have stay");
+    }
     if matches!(what, Forget::Read(_)) {
         note_reach_of_path(node).await?;
     }
@@ -130,10 +135,10 @@ async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
     }
     let holders = node.holders(id).await?.nodes;
     let who = if holders.is_empty() {
-        let bucket = crate::cli::bucket::status(node, BucketCall::Status).await;
-        if bucket.is_some_and(|it| it.problem.is_some()) {
-            let message = "the answer is not retracted, and the bucket may have it";
-            return Err(Failure::new(exit::NOT_HELD, message, "run this again when that works"));
+        if crate::cli::bucket::is_in_use(node).await {
+            let message = "the answer is not retracted, because it was not found; a user of the \
+                           bucket may still have it";
+            return Err(Failure::new(exit::NOT_HELD, message, "run this on a machine that has it"));
         }
         // A node knows only what members have announced since its own start.
         if !is_member_away(node).await {
@@ -149,10 +154,11 @@ async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
     Err(Failure::new(exit::NOT_HELD, message, hint))
 }
 
+/// Bucket keys always are.
 pub(crate) async fn is_member_away(node: &Host) -> bool {
     // Without a fleet, the call fails.
     let absent = node.call(calls::absent()).await.unwrap_or_default();
-    absent.iter().any(|it| it.role == Role::Member)
+    absent.iter().any(|it| it.role == Role::Member) || crate::cli::bucket::is_in_use(node).await
 }
 
 /// Says what becomes of the answers that only other machines hold, which are not counted.

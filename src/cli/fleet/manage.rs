@@ -14,8 +14,6 @@ use crate::cli::{DataDir, Failure, Format, exit, hand_over, note, print_text, ru
 use crate::client::Host;
 use crate::id::NodeId;
 use crate::membership::Role;
-use crate::node::activity::{ActivityCall, BUCKET_KEY_ROLE, MachineRole};
-use crate::node::bucket_calls::BucketCall;
 use crate::node::control::ClientError;
 use crate::node::control::calls::{self, Refusable};
 use crate::node::fleet::calls::{FleetRefusal, OpenInvitation};
@@ -98,7 +96,7 @@ pub(in crate::cli) fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
     let (expelled, doubtful, names) = runtime()?.block_on(async {
         let node = running_node(&directory).await?;
         let names = Names::ask(&node).await?;
-        let has_bucket_keys = has_bucket_keys(&node).await;
+        let has_bucket = bucket::is_in_use(&node).await;
         let response = node.call(calls::expel_by_name(whom.clone(), is_dry_run)).await;
         let (expelled, doubtful) = match response {
             Err(ClientError::OtherVersion { .. }) if !is_dry_run => {
@@ -106,8 +104,8 @@ pub(in crate::cli) fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
             }
             response => response?.map_err(|refusal| refused(&refusal))?,
         };
-        if !is_dry_run {
-            note_reach(&node, has_bucket_keys).await;
+        if has_bucket && !is_dry_run {
+            bucket::note_removal(&node).await;
         }
         Ok::<_, Failure>((expelled, doubtful, names))
     })?;
@@ -123,22 +121,6 @@ pub(in crate::cli) fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
     }
     note!("{}", expulsion_text(&expelled, &doubtful, &names, is_dry_run));
     Ok(exit::OK)
-}
-
-async fn has_bucket_keys(node: &Host) -> bool {
-    // An older node knows of none.
-    let roles = node.call(calls::activity::<Vec<MachineRole>>(&ActivityCall::Roles)).await;
-    roles.is_ok_and(|roles| roles.iter().any(|it| it.role == BUCKET_KEY_ROLE))
-}
-
-/// Says what an expulsion leaves to do about the fleet's bucket.
-async fn note_reach(node: &Host, has_bucket_keys: bool) {
-    if bucket::status(node, BucketCall::Status).await.is_some() {
-        bucket::warn_unless_published(node).await;
-        note!("hint: if it could write to the bucket, change those credentials too");
-    } else if has_bucket_keys {
-        note!("evalmesh: warning: this node has no `bucket`; a member with it must pass this on");
-    }
 }
 
 /// `doubtful` are the nodes that may be too old to obey.
@@ -173,7 +155,11 @@ pub(in crate::cli) fn set_administrator(args: &NodeChoice, is_one: bool) -> Resu
     let directory = args.data.resolve()?;
     let (node, names) = runtime()?.block_on(async {
         let host = running_node(&directory).await?;
+        let has_bucket = bucket::is_in_use(&host).await;
         let changed = call(&host, calls::set_administrator(args.node.clone(), is_one)).await?;
+        if has_bucket && !is_one {
+            bucket::note_removal(&host).await;
+        }
         Ok::<_, Failure>((changed, Names::ask(&host).await?))
     })?;
     note!("{} is {} administrator", names.label(node), if is_one { "an" } else { "no" });

@@ -252,9 +252,12 @@ impl<'a> Cache<'a> {
     pub(crate) async fn next_answer(&mut self) -> Result<Option<(ContentId, Reply)>, EvalError> {
         loop {
             let found = self.next_known_answer().await?;
-            if found.is_some() || !self.load_bucket_index().await? {
+            // Failures are told to all, but a pass that contradicts one must be looked for.
+            let has_passed = found.as_ref().is_some_and(|(_, reply)| reply.status.is_ok());
+            if has_passed || !self.load_bucket_index().await? {
                 return Ok(found);
             }
+            (self.answer, self.used, self.part) = Default::default();
             Box::pin(self.start_over(None)).await?;
         }
     }

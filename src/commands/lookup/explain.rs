@@ -22,6 +22,7 @@ use crate::memo::entry::decode;
 use crate::memo::state::BaseDirs;
 use crate::message::Topic;
 use crate::node::Selection;
+use crate::node::control::calls;
 use crate::record::{Record, Root, RootKind};
 
 /// Limit on the differences that a message names.
@@ -159,10 +160,7 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
         for (entry, is_exact) in cache.verdicts(state)?.into_iter().zip([true, false]) {
             let reply = entry.get_fresh().await?;
             let Some(verdict) = reply.as_ref().and_then(decode::<Verdict>) else { continue };
-            // A peer may have the answer that has replaced the retracted one.
-            let is_retracted = host.why_missing(verdict.output).await? == Some(NotHeld::Retracted)
-                && host.fetch_record(verdict.output).await?.is_none();
-            if is_retracted
+            if is_retracted(host, verdict.output).await?
                 || !cache.holds(verdict.status == 0, &verdict.start, &verdict.parts).await?
             {
                 continue;
@@ -185,6 +183,16 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
         }
     }
     Ok(nearest)
+}
+
+async fn is_retracted(host: &Host, answer: ContentId) -> Result<bool, EvalError> {
+    let may_be = match host.why_missing(answer).await? {
+        None => false,
+        Some(NotHeld::Retracted) => true,
+        Some(_) => host.call_if_known(calls::has_retraction(answer)).await?.unwrap_or(false),
+    };
+    // A peer may have the answer that has replaced the retracted one.
+    Ok(may_be && host.fetch_record(answer).await?.is_none())
 }
 
 /// The verdict of a clean build says nothing about a checkout in which the build tool would use

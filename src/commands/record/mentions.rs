@@ -506,11 +506,11 @@ fn values_in(question: &Question, texts: &[&[u8]]) -> Vec<Input> {
 /// Answers are shared with other machines, so they must not contain the value of a variable such as
 /// `API_TOKEN`.
 fn reject_secrets(question: &Question, texts: &[&[u8]]) -> Result<(), Unrecordable> {
-    // A command does not get a bucket key as a variable, but may get it in another way.
-    let key =
-        std::env::var(BUCKET_KEY_VAR).ok().map(|it| (BUCKET_KEY_VAR.into(), it.trim().into()));
-    let mut secrets =
-        question.env.iter().filter(|(name, _)| variables::is_secret(name)).chain(&key);
+    // A withheld value may reach the command in an argument or a file.
+    let withheld: Vec<_> =
+        std::env::vars_os().filter(|(name, _)| !question.project.passes(name)).collect();
+    let all = question.env.iter().chain(&withheld);
+    let mut secrets = all.filter(|(name, _)| variables::is_secret(name) || name == BUCKET_KEY_VAR);
     let leaked = secrets.find(|(_, value)| {
         let finder = memmem::Finder::new(value.as_encoded_bytes());
         value.len() >= MIN_VALUE_LEN && texts.iter().any(|text| finder.find(text).is_some())

@@ -128,7 +128,7 @@ impl Fetch for Https {
         }
         let started = Stopwatch::start();
         let fetched = self.request(name);
-        if let Err(cause @ (Miss::Transport | Miss::Server)) = fetched
+        if let Err(cause @ (Miss::Transport | Miss::Server | Miss::Absent)) = fetched
             && started.elapsed() >= SLOW_FAILURE
         {
             self.start_pause(PAUSE, cause);

@@ -146,7 +146,7 @@ impl Node {
         problems.extend(disk.problem());
         problems.extend(isolation(&status));
         #[cfg(feature = "bucket")]
-        if let Some(problem) = self.bucket().and_then(|bucket| bucket.problem()) {
+        if let Some(problem) = self.bucket_problem() {
             problems.push(Problem::warning("bucket", problem.what, problem.remedy));
         }
         if let Ok(count @ 1..) = self.inspect(|driver| driver.fabric.unstored_answers()).await {

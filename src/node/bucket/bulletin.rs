@@ -24,6 +24,8 @@ pub(super) struct Bulletin {
     pub(super) era: u64,
     /// As `Trust::lost_at`, for nodes that have never known the expelled member.
     pub(super) lost_at: u64,
+    /// [`Bulletins::void_until`] of those that this one replaces.
+    pub(super) void_until: u64,
     pub(super) grants: Vec<Grant>,
     pub(super) labels: Vec<LabelGrant>,
     pub(super) retractions: Vec<Retraction>,
@@ -58,6 +60,7 @@ impl Bulletin {
             writer,
             era: 0,
             lost_at: 0,
+            void_until: 0,
             grants: members.grants(writer).copied().collect(),
             labels: members.label_grants().collect(),
             retractions,
@@ -105,6 +108,25 @@ impl Bulletins {
 
     pub(super) fn lost_at(&self) -> u64 {
         self.0.values().map(|it| it.lost_at).max().unwrap_or(0)
+    }
+
+    /// The latest time of a retraction that does not count, or 0.
+    ///
+    /// Its signer may have lost its role before anybody could pass it on. Obeying it would give
+    /// strangers a say in the fleet, and ignoring it might bring a wrong answer back. So the bucket's
+    /// answers from before it are not used, which any of its writers can bring about anyway.
+    pub(super) fn void_until(&self, members: &Members) -> u64 {
+        let subject = |it: &Retraction| fingerprint(&(it.by, it.id, it.answer, it.of_anybody));
+        let mut latest = BTreeMap::new();
+        for bulletin in self.0.values() {
+            for retraction in &bulletin.retractions {
+                let counts = sender_of(retraction, bulletin.writer, members).is_some();
+                let known = latest.entry(subject(retraction)).or_default();
+                *known = (retraction.until, counts).max(*known);
+            }
+        }
+        let orphans = latest.into_values().filter(|(_, counts)| !counts).map(|(until, _)| until);
+        orphans.chain(self.0.values().map(|it| it.void_until)).max().unwrap_or(0)
     }
 
     /// What readers of these bulletins lack of `all`. `now` is in microseconds since 1970.
@@ -188,7 +210,9 @@ mod tests {
         let news = bucket.news(all(&founder, &members), &members, 5);
         assert_eq!((news.grants.len(), &news.retractions[..]), (1, &[said][..]));
         assert_eq!(news.lost_at, 5 + REVOCATION_DELAY_MICROS);
+        assert_eq!(bucket.void_until(&members), said.until);
         bucket.0.insert(name(1), Arc::new(news));
+        assert_eq!(bucket.void_until(&members), 0);
         assert_eq!(bucket.replaceable_by(member.node(), &members, |_| true), [name(0)]);
         assert_eq!(bucket.replaceable_by(founder.node(), &members, |_| true).len(), 2);
     }
@@ -200,7 +224,10 @@ mod tests {
         let empty = Bulletin::of_all(founder, &Members::new(founder), Vec::new());
         let bulletin = Bulletin { era: 1, lost_at: 2, ..empty };
         let bytes = bulletin.encode(founder, &writer);
-        assert_eq!(bytes[..bytes.len() - 64], [&founder.as_bytes()[..], &[1, 2, 0, 0, 0]].concat());
+        assert_eq!(
+            bytes[..bytes.len() - 64],
+            [&founder.as_bytes()[..], &[1, 2, 0, 0, 0, 0]].concat()
+        );
         assert_eq!(Bulletin::decode(&bytes, other.node(), &Ed25519), None);
         assert_eq!(Bulletin::decode(&bulletin.encode(founder, &other), founder, &Ed25519), None);
         assert_eq!(Bulletin::decode(&bytes, founder, &Ed25519), Some(bulletin));

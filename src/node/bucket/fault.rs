@@ -31,6 +31,8 @@ pub(super) enum Fault {
     Damaged(String),
     #[error("this machine or its bucket key was expelled, or has lost its label")]
     Expelled,
+    #[error("it has retractions by a machine without the right to make them")]
+    Orphaned,
     #[error(transparent)]
     Node(#[from] EvalError),
 }
@@ -66,6 +68,7 @@ impl Fault {
                 "delete all of `fleet/` in the bucket, and run an administrator with this bucket"
             }
             Self::Expelled => "ask an administrator for a new invitation or bucket key",
+            Self::Orphaned => "make sure that only members can write to it; it then fills again",
             Self::Node(_) => "see the node's log",
         }
     }
@@ -112,12 +115,38 @@ impl Breaker {
     }
 }
 
+/// Notices when more than one response in five is slow.
+#[derive(Default)]
+pub(super) struct Slowness(Mutex<u32>);
+
+impl Slowness {
+    pub(super) fn check(&self, latency: Duration) -> Result<(), Fault> {
+        const WEIGHT: u32 = 4;
+        const LIMIT: u32 = 3 * WEIGHT;
+        let mut score = super::lock(&self.0);
+        let is_slow = latency >= SLOW_RESPONSE;
+        *score = if is_slow { LIMIT.min(*score + WEIGHT) } else { score.saturating_sub(1) };
+        if *score == LIMIT { Err(Fault::Slow) } else { Ok(()) }
+    }
+}
+
+/// A lookup has several round trips, and at this rate they cost more than most hits save.
+const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 const MIN_PAUSE: Duration = Duration::from_secs(15);
 const MAX_PAUSE: Duration = Duration::from_mins(5);
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quick_responses_do_not_hide_many_slow_ones() {
+        for (period, fails) in [(1, true), (3, true), (10, false)] {
+            let slowness = Slowness::default();
+            let latency = |number: u32| SLOW_RESPONSE * u32::from(number.is_multiple_of(period));
+            assert_eq!((0..30).any(|it| slowness.check(latency(it)).is_err()), fails, "{period}");
+        }
+    }
 
     #[test]
     fn the_pause_doubles_until_the_bucket_has_worked_for_a_while() {

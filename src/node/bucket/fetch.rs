@@ -16,11 +16,13 @@ use tracing::{debug, warn};
 
 use super::fault::Fault;
 use super::index::{AnswerReader, Directory, Index, MAX_INDEX_BYTES, Place, Row};
+use super::statements::View;
 use super::{Bucket, MAX_WAIT, lock};
 use crate::id::{ContentId, NodeId};
 use crate::identity::Ed25519;
 use crate::limits::MAX_PAYLOAD;
 use crate::message::ListedAnswer;
+use crate::node::bucket_calls::MEMO_ENTRY_POINT;
 use crate::record::Record;
 use crate::verified::{Checked, VerifiedReply};
 
@@ -178,7 +180,7 @@ impl Bucket {
         let (this, id) = (self.clone(), row.id);
         let (done, stored) = oneshot::channel();
         let store = move || {
-            match this.verify(id, &bytes, view.bulletins.lost_at()) {
+            match this.verify(id, &bytes, &view) {
                 Ok(verified) => {
                     let producer = verified.record().producer;
                     let done =
@@ -196,12 +198,12 @@ impl Bucket {
         Some(producer)
     }
 
-    /// Blocks. For `lost_at` see `Bulletin`.
+    /// Blocks.
     fn verify(
         &self,
         id: ContentId,
         bytes: &[u8],
-        lost_at: u64,
+        view: &View,
     ) -> Result<Box<VerifiedReply>, Rejected> {
         let (evidence, reader) = AnswerReader::open(bytes).map_err(damaged)?;
         let record = evidence.verify(&Ed25519).map_err(damaged)?;
@@ -212,8 +214,10 @@ impl Bucket {
         if !members.is_member(record.producer) || !has_its_label {
             return Err(Rejected::Stranger(record.producer));
         }
-        let may_rest_on_expelled = !record.upstream.is_empty() && record.began_at() <= lost_at;
-        if may_rest_on_expelled || is_too_large(&record) || !self.node.cassette().accepts(&record) {
+        if is_in_doubt(&record, view)
+            || is_too_large(&record)
+            || !self.node.cassette().accepts(&record)
+        {
             return Err(Rejected::Unusable);
         }
         let payloads = reader.payloads(&record).map_err(damaged)?;
@@ -253,6 +257,16 @@ impl Bucket {
             None
         })
     }
+}
+
+/// Whether it may rest on an expelled member's answer, or may have been retracted by one.
+fn is_in_doubt(record: &Record, view: &View) -> bool {
+    // Lists of inputs are hints, and a node that has one does not record it again.
+    let is_hint =
+        record.evaluator == MEMO_ENTRY_POINT && record.kind.as_str().starts_with("input-list");
+    let began_at = record.began_at();
+    (!record.upstream.is_empty() && began_at <= view.bulletins.lost_at())
+        || (!is_hint && view.is_void_at(began_at))
 }
 
 /// The limit is that between peers.

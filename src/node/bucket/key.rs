@@ -48,9 +48,13 @@ impl BucketKey {
         Some(Self::from_environment().ok()??.founder)
     }
 
-    /// Fails unless the running node with this id has the key. Another one may believe anybody.
-    pub(crate) fn check_node(&self, node: NodeId) -> Result<(), StartError> {
-        if node == self.identity().node() { Ok(()) } else { Err(Self::other_node()) }
+    pub(super) fn node(&self) -> NodeId {
+        self.identity().node()
+    }
+
+    /// The part of its text that has only the secret key.
+    pub(super) fn secret_text(&self) -> String {
+        URL_SAFE_NO_PAD.encode(&self.seed[..self.seed.len() / 3 * 3])
     }
 
     pub(in crate::node) fn other_node() -> StartError {
@@ -73,7 +77,7 @@ impl BucketKey {
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim_matches(['"', '\'', '\u{feff}']).strip_prefix(PREFIX)?;
         let key: Self = postcard::from_bytes(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
-        let me = key.identity().node();
+        let me = key.node();
         let mut members = Members::new(key.founder);
         members.merge(me, members.check(key.grants.clone(), &Ed25519).ok()?);
         members.merge_labels(me, members.check_labels(vec![key.label], &Ed25519).ok()?);
@@ -83,15 +87,6 @@ impl BucketKey {
     fn text(&self) -> String {
         let bytes = postcard::to_stdvec(self).expect("plain values encode into memory");
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
-    }
-}
-
-impl crate::node::control::Client {
-    /// Fails if this process has a bucket key that the node lacks.
-    pub(crate) async fn check_bucket_key(&self) -> Result<(), StartError> {
-        let Some(key) = BucketKey::from_environment()? else { return Ok(()) };
-        // The next call finds out if the node has ended.
-        Box::pin(self.status()).await.map_or(Ok(()), |status| key.check_node(status.node))
     }
 }
 
@@ -143,7 +138,7 @@ impl Bucket {
         node.tell_fabric(ExtendedInput::LabelsChecked(node.id(), Ok(vec![key.label]))).await?;
         node.publish(Vec::new()).await?;
         node.machines().await?;
-        let new = NewKey { text: key.text(), node: key.identity().node(), founder: key.founder };
+        let new = NewKey { text: key.text(), node: key.node(), founder: key.founder };
         Ok(BucketResponse::Key(Box::new(new)))
     }
 }
@@ -171,7 +166,7 @@ mod tests {
         for whole in [text(&founder, &members), text(&other, &members)] {
             let key = BucketKey::parse(&whole).unwrap();
             members.merge(founder.node(), key.grants.clone());
-            assert_eq!(members.access(key.identity().node()), None);
+            assert_eq!(members.access(key.node()), None);
             for position in (PREFIX.len()..whole.len()).step_by(17) {
                 let mut changed = whole.clone();
                 let other = if whole[position..].starts_with('A') { "B" } else { "A" };

@@ -8,6 +8,7 @@
 //! been read. Its faults are misses, never errors of a lookup.
 
 mod bulletin;
+mod caller;
 mod fault;
 mod fetch;
 mod index;
@@ -15,6 +16,7 @@ mod key;
 mod lookup;
 mod queue;
 mod s3;
+mod secrets;
 mod session;
 mod statements;
 mod upload;
@@ -32,12 +34,13 @@ use self::index::Directory;
 pub(crate) use self::key::BucketKey;
 pub(super) use self::key::choose_fleet;
 use self::s3::S3;
-use super::bucket_calls::{BucketCall, BucketProblem, BucketResponse, BucketStatus};
+use super::bucket_calls::{BucketCall, BucketProblem, BucketResponse, BucketSetup, BucketStatus};
 use super::config::bucket::BucketSettings;
 use super::task::Task;
 use super::{FleetError, Node, spawn};
 use crate::error::EvalError;
 use crate::membership::Members;
+use crate::reply::{Payload, Reply};
 use crate::request::{Accept, Label};
 
 /// A node's way to its bucket. It does not keep the node running.
@@ -107,8 +110,37 @@ impl Node {
         Some(Bucket { node: Self { inner: Arc::clone(&self.inner), _guard: None }, state })
     }
 
+    pub(super) fn bucket_problem(&self) -> Option<BucketProblem> {
+        if let Some(bucket) = self.bucket() {
+            return bucket.problem();
+        }
+        self.cassette().trust()?.members.has_bucket_keys().then(|| BucketProblem {
+            what: "the fleet uses a bucket; without it, this node exchanges retractions with jobs \
+                   only through other members, and late"
+                .to_owned(),
+            remedy: "set `bucket` in config.toml, and run `evalmesh stop`".to_owned(),
+        })
+    }
+
+    /// Fails if a reply must not be recorded, because it has this node's bucket key or credentials.
+    pub(super) fn check_for_secrets(&self, reply: &Reply) -> Result<(), EvalError> {
+        let Some(state) = &self.inner.bucket else { return Ok(()) };
+        if reply.payloads().filter_map(Payload::bytes).any(|it| state.s3.secrets.occur_in(it)) {
+            let why = "an answer that has the bucket's key or credentials is not recorded";
+            tracing::warn!("{why}");
+            return Err(EvalError::Ledger(why.to_owned()));
+        }
+        Ok(())
+    }
+
     pub(super) async fn bucket_call(&self, call: BucketCall) -> Result<BucketResponse, FleetError> {
-        let Some(bucket) = self.bucket() else { return Ok(BucketResponse::NoBucket) };
+        let Some(bucket) = self.bucket() else {
+            let wants_status = matches!(call, BucketCall::Status | BucketCall::Check);
+            let problem = if wants_status { self.bucket_problem() } else { None };
+            return Ok(problem
+                .map(Box::new)
+                .map_or(BucketResponse::NoBucket, BucketResponse::OnlyOthers));
+        };
         // It needs timers, and a caller that leaves must not cut an upload short.
         let task = spawn(&self.inner.runtime, async move { Box::pin(bucket.respond(call)).await });
         task.await.map_err(|_| EvalError::Closed)?
@@ -150,7 +182,7 @@ impl Bucket {
         }
     }
 
-    pub(super) fn problem(&self) -> Option<BucketProblem> {
+    fn problem(&self) -> Option<BucketProblem> {
         let State { reads, statements, uploads, .. } = &*self.state;
         if !self.node.is_in_fleet() {
             return Some(Fault::NoFleet.problem(NOT_USED));
@@ -160,7 +192,11 @@ impl Bucket {
             (statements, "the bucket lacks failures, retractions or grants of this machine"),
             (uploads, "answers are not uploaded to the bucket"),
         ];
-        consequences.into_iter().find_map(|(breaker, text)| Some(breaker.fault()?.problem(text)))
+        let of_breaker = |(breaker, text): (&Breaker, _)| Some(breaker.fault()?.problem(text));
+        consequences.into_iter().find_map(of_breaker).or_else(|| {
+            let is_void = self.view()?.is_void_at(self.node.unix_micros());
+            is_void.then(|| Fault::Orphaned.problem("the answers in the bucket are not used"))
+        })
     }
 
     async fn respond(&self, call: BucketCall) -> Result<BucketResponse, FleetError> {
@@ -181,6 +217,7 @@ impl Bucket {
                 join_all(ids.into_iter().map(fetch)).await;
             }
             BucketCall::Offer(offer) => self.offer(offer),
+            BucketCall::Setup => return Ok(BucketResponse::Setup(Box::new(self.setup()))),
             BucketCall::Status => {
                 if self.view().is_none() {
                     self.catch_up().await;
@@ -219,6 +256,17 @@ impl Bucket {
             self.upload_all().await;
             self.merge_if_many().await;
             self.write_news().await;
+        }
+    }
+
+    fn setup(&self) -> BucketSetup {
+        let has_key =
+            self.node.inner.fleet.has_no_peers && self.node.cassette().own_label().is_some();
+        BucketSetup {
+            address: self.state.s3.address.to_string(),
+            endpoint: self.state.s3.settings.endpoint.clone(),
+            founder: self.members().founder(),
+            key: has_key.then(|| self.node.id()),
         }
     }
 

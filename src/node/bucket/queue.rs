@@ -47,7 +47,9 @@ impl Queue {
         }
         let answers = &mut self.updates.entry(index).or_default().answers;
         self.len += usize::from(!answers.contains_key(&id));
-        answers.entry(id).or_insert(wish).is_new |= wish.is_new;
+        let queued = answers.entry(id).or_insert(wish);
+        queued.is_new |= wish.is_new;
+        queued.is_inline &= wish.is_inline;
         true
     }
 

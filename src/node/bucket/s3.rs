@@ -20,7 +20,9 @@ use tokio::time::{Instant, sleep, timeout};
 use ureq::SendBody;
 use ureq::http::{HeaderValue, Method, Request, header, request};
 
-use super::fault::Fault;
+use super::fault::{Fault, Slowness};
+use super::key::BucketKey;
+use super::secrets::Secrets;
 use super::session::Session;
 use crate::id::Digest;
 use crate::node::config::bucket::{BucketAddress, BucketSettings};
@@ -28,10 +30,13 @@ use crate::node::config::bucket::{BucketAddress, BucketSettings};
 pub(super) struct S3 {
     pub(super) address: BucketAddress,
     pub(super) requests: AtomicU64,
-    settings: BucketSettings,
+    pub(super) settings: BucketSettings,
+    pub(super) secrets: Secrets,
     session: Mutex<Option<Arc<Session>>>,
-    /// How many responses in a row have taken longer than [`SLOW_RESPONSE`] to begin.
-    slow_responses: AtomicU64,
+    /// For each kind of request that callers wait for.
+    listings: Slowness,
+    downloads: Slowness,
+    statements: Slowness,
 }
 
 #[derive(Clone, Default)]
@@ -43,6 +48,8 @@ struct Call {
     body: Bytes,
     /// A longer response is cut off.
     max_len: u64,
+    /// Whether a caller waits for this write.
+    is_awaited: bool,
 }
 
 #[derive(Deserialize)]
@@ -69,12 +76,17 @@ struct ErrorBody {
 
 impl S3 {
     pub(super) fn new(settings: &BucketSettings) -> Option<Arc<Self>> {
+        // A node does not start with an invalid one.
+        let key = BucketKey::from_environment().unwrap_or_default();
         Some(Arc::new(Self {
             address: settings.address.clone()?,
             requests: AtomicU64::new(0),
             settings: settings.clone(),
+            secrets: Secrets::new(key.map(|key| key.secret_text())),
             session: Mutex::default(),
-            slow_responses: AtomicU64::new(0),
+            listings: Slowness::default(),
+            downloads: Slowness::default(),
+            statements: Slowness::default(),
         }))
     }
 
@@ -95,6 +107,15 @@ impl S3 {
 
     pub(super) async fn put(self: &Arc<Self>, name: &str, body: Bytes) -> Result<(), Fault> {
         self.send(Call { body, ..self.call(Method::PUT, name) }).await.map(drop)
+    }
+
+    /// As [`Self::put`], but also fails if such writes keep being slow.
+    pub(super) async fn put_promptly(
+        self: &Arc<Self>,
+        name: &str,
+        body: Bytes,
+    ) -> Result<(), Fault> {
+        self.send(Call { body, is_awaited: true, ..self.call(Method::PUT, name) }).await.map(drop)
     }
 
     pub(super) async fn delete(self: &Arc<Self>, name: &str) -> Result<(), Fault> {
@@ -178,7 +199,7 @@ impl S3 {
             request = request.header(header::RANGE, format!("bytes={start}-{last}"));
         }
         let (mut head, ()) = request.body(()).map_err(broken)?.into_parts();
-        session.sign(&mut head)?;
+        session.sign(&mut head, &self.secrets)?;
         if call.body.len() > MAX_UNANNOUNCED_BYTES {
             // Otherwise a refusal would look like a broken connection.
             head.headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
@@ -213,7 +234,10 @@ impl S3 {
         let sent_at = Instant::now();
         let response = session.agent.run(request.build())?;
         if call.method == Method::GET {
-            self.check_latency(sent_at.elapsed())?;
+            let is_listing = call.path.contains('?');
+            if is_listing { &self.listings } else { &self.downloads }.check(sent_at.elapsed())?;
+        } else if call.is_awaited && call.body.len() <= MAX_UNANNOUNCED_BYTES {
+            self.statements.check(sent_at.elapsed())?;
         }
 
         let (head, body) = response.into_parts();
@@ -227,15 +251,6 @@ impl S3 {
         }
         let region = head.headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
         Err(refusal(head.status.as_u16(), &bytes, region, &session.region))
-    }
-
-    fn check_latency(&self, latency: Duration) -> Result<(), Fault> {
-        if latency < SLOW_RESPONSE {
-            self.slow_responses.store(0, Relaxed);
-        } else if self.slow_responses.fetch_add(1, Relaxed) >= MAX_SLOW_RESPONSES {
-            return Err(Fault::Slow);
-        }
-        Ok(())
     }
 
     /// Blocks, but not with the lock held.
@@ -291,9 +306,6 @@ const CREDENTIALS_PATIENCE: Duration = Duration::from_secs(8);
 const SOCKET_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// In bytes per second.
 const SLOWEST_LINK: u64 = 128 * 1024;
-/// A lookup has several round trips, and at this rate they cost more than most hits save.
-const SLOW_RESPONSE: Duration = Duration::from_secs(1);
-const MAX_SLOW_RESPONSES: u64 = 3;
 const MAX_UNANNOUNCED_BYTES: usize = 256 * 1024;
 /// A page of a listing has up to 1,000 names of up to 1,024 bytes.
 const MAX_XML_BYTES: u64 = 2 * 1024 * 1024;

@@ -15,6 +15,7 @@ use ureq::http::{Request, Response, request};
 use ureq::tls::TlsConfig;
 
 use super::fault::Fault;
+use super::secrets::Secrets;
 use crate::certificates::root_certificates;
 use crate::node::block_on;
 use crate::node::bucket_calls::BUCKET_KEY_VAR;
@@ -56,7 +57,14 @@ impl Session {
         Ok(Self { agent: agent(url.starts_with("https:")), url, region, signer })
     }
 
-    pub(super) fn sign(&self, request: &mut request::Parts) -> Result<(), Fault> {
+    pub(super) fn sign(
+        &self,
+        request: &mut request::Parts,
+        secrets: &Secrets,
+    ) -> Result<(), Fault> {
+        let found = block_on(self.signer.credential_for(None)).map_err(|_| Fault::NoCredentials)?;
+        secrets.add(&found.secret_access_key);
+        secrets.add(found.session_token.as_deref().unwrap_or_default());
         block_on(self.signer.sign(request, None)).map_err(|_| Fault::NoCredentials)
     }
 }

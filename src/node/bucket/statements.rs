@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::bulletin::{Bulletin, Bulletins, Name};
 use super::fault::Fault;
 use super::{Bucket, MAX_WAIT, TICK, lock};
+use crate::cassette::refutations::CLOCK_MARGIN_MICROS;
 use crate::fabric::{ExtendedInput, Input};
 use crate::id::{Digest, NodeId};
 use crate::identity::Ed25519;
@@ -26,6 +27,8 @@ use crate::node::{random, unix_micros};
 pub(super) struct View {
     founder: NodeId,
     pub(super) bulletins: Bulletins,
+    /// See [`Bulletins::void_until`].
+    void_until: u64,
     /// When the listing began, by the wall clock, which goes on while a machine sleeps.
     listed_at: u64,
     /// The membership under which the bulletins were applied.
@@ -38,6 +41,13 @@ pub(super) struct View {
 struct Digests {
     membership: [u64; 2],
     retractions: u64,
+}
+
+impl View {
+    /// Whether the bucket's answers from this time may have been retracted.
+    pub(super) fn is_void_at(&self, time: u64) -> bool {
+        time <= self.void_until.saturating_add(CLOCK_MARGIN_MICROS)
+    }
 }
 
 impl Bucket {
@@ -66,7 +76,15 @@ impl Bucket {
         }
     }
 
-    /// As [`Self::catch_up`], but up to this moment.
+    /// For a peer that asks, and may have no bucket.
+    pub(in crate::node) fn catch_up_soon(self) {
+        if self.age() >= MAX_AGE && self.is_usable() && self.state.listing.try_lock().is_ok() {
+            self.clone().spawn(async move { self.read_unless_recent().await });
+        }
+    }
+
+    /// As [`Self::catch_up`], but up to this moment. A node can pass on what a member has said only
+    /// if it has read that before the member loses its role.
     pub(in crate::node) async fn read_before_change(&self) {
         if let Some(view) = lock(&self.state.view).as_mut() {
             Arc::make_mut(view).listed_at = 0;
@@ -152,7 +170,9 @@ impl Bucket {
         } else {
             let members = self.apply(&bulletins).await?;
             let applied_for = [members.digest(), members.label_digest()];
-            View { founder, bulletins, listed_at, applied_for, published: None }
+            let all = bulletins.clone();
+            let void_until = self.node.run_blocking(move || Ok(all.void_until(&members))).await?;
+            View { founder, bulletins, void_until, listed_at, applied_for, published: None }
         };
         *lock(&self.state.view) = Some(Arc::new(view));
 
@@ -268,7 +288,10 @@ impl Bucket {
 
     pub(super) async fn write_news(&self) {
         let _alone = self.state.publishing.lock().await;
-        let Some(view) = self.view().filter(|_| !self.has_published()) else { return };
+        if self.has_published() {
+            return self.state.statements.note(Ok(()), self.now());
+        }
+        let Some(view) = self.view() else { return };
         let digests = self.digests();
         let writing = async {
             let (this, known) = (self.clone(), Arc::clone(&view));
@@ -282,7 +305,13 @@ impl Bucket {
                 lock(&self.state.view).as_mut().filter(|it| it.founder == view.founder)
             {
                 let now = Arc::make_mut(now);
-                now.bulletins.0.extend(written);
+                if let Some((name, news)) = written {
+                    now.bulletins.0.insert(name, news);
+                    // It may make statements count again, which the next reading finds out.
+                    if now.void_until > 0 {
+                        now.applied_for = [0; 2];
+                    }
+                }
                 now.published = Some(digests);
             }
             Ok(())
@@ -294,7 +323,9 @@ impl Bucket {
     /// that was due.
     pub(super) async fn merge_if_many(&self) -> bool {
         let _alone = self.state.publishing.lock().await;
-        let is_due = |it: &Arc<View>| it.bulletins.0.len() > MAX_BULLETINS && self.writes();
+        let is_due = |it: &Arc<View>| {
+            it.bulletins.0.len() > MAX_BULLETINS && self.writes() && self.has_published()
+        };
         let Some(view) = self.view().filter(is_due) else { return false };
         if let Err(fault) = self.merge(view).boxed().await {
             tracing::warn!(%fault, "cannot merge the objects below fleet/ in the bucket");
@@ -310,7 +341,8 @@ impl Bucket {
             let old = view.bulletins.replaceable_by(this.node.id(), &members, has);
             // It relies on no bulletin that stays, since another node may be replacing that one.
             let Bulletin { era, lost_at, .. } = this.news(&view, &members);
-            Ok((old, Bulletin { era, lost_at, ..this.all_statements(&members) }))
+            let void_until = view.bulletins.void_until(&members).min(this.node.unix_micros());
+            Ok((old, Bulletin { era, lost_at, void_until, ..this.all_statements(&members) }))
         };
         let (mut old, merged) = self.node.run_blocking(prepare).await?;
         old.retain(|name| name.generation < u64::MAX);
@@ -336,7 +368,7 @@ impl Bucket {
             return Err(Fault::Damaged("there are too many".to_owned()));
         }
         let name = Name { generation, hash: Digest::of(&bytes) };
-        self.state.s3.put(&path_of(founder, name), bytes).await?;
+        self.state.s3.put_promptly(&path_of(founder, name), bytes).await?;
         Ok(name)
     }
 

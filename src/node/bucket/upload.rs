@@ -4,6 +4,7 @@
 //! rows, which costs a miss.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -153,6 +154,11 @@ impl Bucket {
         for (&id, &wish) in &update.answers {
             let Some(proven) = self.proven(to, id, 0).await? else { continue };
             let record = proven.held.record();
+            // Only its command knows whether such an entry holds outside its directory.
+            let is_from_lookup_by_id = index == id && wish.is_inline;
+            if is_from_lookup_by_id && record.evaluator == MEMO_ENTRY_POINT {
+                continue;
+            }
             if is_too_large(record) {
                 self.state.counts.left_out.fetch_add(1, Relaxed);
                 continue;
@@ -191,8 +197,19 @@ impl Bucket {
                 place: Place::Inline(Bytes::new()),
             };
             let (evidence, payloads) = proven.for_peer(u64::MAX);
-            let encode = move || encode_answer(&evidence, &payloads).map_err(ledger_error);
-            let bytes = self.node.run_blocking(encode).await?;
+            let s3 = Arc::clone(&self.state.s3);
+            let encode = move || {
+                // It may be a peer's answer, or older than the bucket.
+                if payloads.iter().chain([&evidence.record]).any(|it| s3.secrets.occur_in(it)) {
+                    return Ok(None);
+                }
+                encode_answer(&evidence, &payloads).map(Some).map_err(ledger_error)
+            };
+            let Some(bytes) = self.node.run_blocking(encode).await? else {
+                tracing::warn!(%id, "an answer has the bucket's key or credentials, and stays here");
+                self.state.counts.left_out.fetch_add(1, Relaxed);
+                continue;
+            };
             if is_inline && bytes.len() <= MAX_INLINE_BYTES {
                 rows.push(Row { place: Place::Inline(bytes.into()), ..row });
                 continue;
@@ -239,7 +256,7 @@ impl Bucket {
     }
 
     /// Peers hear of a later observation from its announcement. Other holders of an earlier one
-    /// need a retraction. Commands sign their own.
+    /// need a retraction. Commands sign their own, and old values of the build cache stay valid.
     async fn withdraw_earlier(&self, new: &Row, replaces_row: bool) -> Result<(), EvalError> {
         let (id, cassette) = (new.id, self.node.cassette().clone());
         let held = move || cassette.records_of(id).map_err(ledger_error);
@@ -248,6 +265,7 @@ impl Bucket {
             it.producer == self.node.id()
                 && time_of(it) == new.observed_at
                 && it.evaluator != MEMO_ENTRY_POINT
+                && !it.kind.as_str().starts_with("build-cache")
         };
         let differs = |it: &Record| it.answer().fingerprint() != new.answer;
         if held.iter().any(is_own) && (replaces_row || held.iter().any(differs)) {

@@ -184,7 +184,7 @@ impl Config {
         &self.values.accept
     }
 
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "bucket")]
     pub(crate) fn bucket(&self) -> &bucket::BucketSettings {
         &self.values.bucket
     }

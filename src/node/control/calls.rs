@@ -251,6 +251,10 @@ pub(crate) fn any_retracted(answers: Vec<PartAnswer>, accept: Option<Accept>) ->
     trust!(TrustCall::AnyRetracted(answers, accept), TrustResponse::AnyRetracted(any) => any)
 }
 
+pub(crate) fn has_retraction(id: ContentId) -> Typed<bool> {
+    trust!(TrustCall::HasRetraction(id), TrustResponse::AnyRetracted(has) => has)
+}
+
 pub(crate) fn bucket(call: BucketCall) -> Typed<BucketResponse> {
     let makes_key = matches!(call, BucketCall::MakeKey(_));
     let typed = typed!(Call::Bucket(call), Response::Bucket(response) => response);

@@ -404,7 +404,13 @@ impl Effects for NodeEffects {
         let took = evaluated.reply.facts.duration;
         let earliest = self.node.cassette().date_among_cutoffs(evaluated.trace.as_ref(), took, now);
         let observed_at = self.node.cassette().observed_at(id, &resolved.request.class, earliest);
+        #[cfg(feature = "bucket")]
+        let node = self.node.clone();
         self.write_or_drop(len, move || {
+            #[cfg(feature = "bucket")]
+            if node.check_for_secrets(&evaluated.reply).is_err() {
+                return;
+            }
             let metadata = Observation::of(id, &resolved, &evaluated, observed_at);
             let mut reply = evaluated.reply;
             reply.facts.note_postdating(now, observed_at);

@@ -67,6 +67,10 @@ impl Members {
         let guests = self.label_grants().filter(|it| it.by == node).take(MAX_ADOPTED);
         let notes = guests.map(|it| Note::new(Kind::Dropped, 0, it.node));
         grants.extend(notes.map(|note| self.sign_note(founder, note, FINAL)));
+        // A bucket key is nothing but its label, and another promotion must not bring it back.
+        for key in self.label_grants().filter(|it| it.by == node && self.is_bucket_key(it.node)) {
+            grants.push(self.sign(founder, key.node, None));
+        }
         grants
     }
 
@@ -86,6 +90,11 @@ impl Members {
 
     pub(crate) fn is_bucket_key(&self, node: NodeId) -> bool {
         self.departures.contains(&Note::new(Kind::Left, FINAL, node))
+    }
+
+    #[cfg(feature = "bucket")]
+    pub(crate) fn has_bucket_keys(&self) -> bool {
+        self.departures.iter().any(|note| note.number == FINAL)
     }
 
     /// The grants that make a node an administrator. The founder needs none.

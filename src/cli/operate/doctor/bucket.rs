@@ -1,39 +1,43 @@
 //! The check of the bucket, which tries it.
 
+use std::path::Path;
+
 use super::Findings;
 use crate::cli::bucket;
-use crate::cli::stale_node::RESTART;
-use crate::client::Host;
 use crate::node::bucket::{BucketKey, probe};
-use crate::node::bucket_calls::BucketCall;
+use crate::node::bucket_calls::{BucketCall, BucketResponse};
 use crate::node::config::bucket::BucketSettings;
+use crate::node::control::{Client, calls};
 
 pub(super) const CHECK: &str = "bucket";
 
-pub(super) async fn check(findings: &mut Findings, settings: &BucketSettings, node: Option<&Host>) {
-    let configured = settings.address.as_ref().map(ToString::to_string);
+pub(super) async fn check(
+    findings: &mut Findings,
+    directory: &Path,
+    settings: &BucketSettings,
+    is_running: bool,
+) {
     let mut problem = None;
-    let mut key = BucketKey::from_environment();
-    if let Some(node) = node {
-        let status = bucket::status(node, BucketCall::Check).await;
-        if let Some(status) = &status {
-            findings.ok(CHECK, bucket::describe(status));
-            problem.clone_from(&status.problem);
+    let mut usable = BucketKey::from_environment().map(drop);
+    // The check of the node reports one that does not respond.
+    if is_running && let Ok(client) = Client::connect(directory).await {
+        usable = client.check_bucket(directory).await;
+        match client.call(calls::bucket(BucketCall::Check)).await {
+            Ok(BucketResponse::Status(status)) => {
+                findings.ok(CHECK, bucket::describe(&status));
+                problem = status.problem;
+            }
+            Ok(BucketResponse::OnlyOthers(missing)) => problem = Some(*missing),
+            _ => {}
         }
-        if configured.is_some() && configured != status.map(|it| it.address) {
-            findings.warn(CHECK, "the running node was started without this `bucket`", RESTART);
-        }
-        if let (Ok(Some(own)), Ok(id)) = (&key, node.id().await) {
-            key = own.check_node(id).map(|()| None);
-        }
-    } else if let Some(address) = configured {
+    } else if let Some(address) = &settings.address {
         findings.ok(CHECK, format!("{address} can be listed; the rest needs a running node"));
         problem = probe(settings).await;
     }
     if let Some(problem) = problem {
         findings.warn(CHECK, problem.what, problem.remedy);
     }
-    if let Err(error) = key {
-        findings.fault(CHECK, error.to_string(), "until then, nothing is cached");
+    if let Err(error) = usable {
+        findings.fault(CHECK, error.to_string(), "until that is mended, nothing is cached");
     }
 }

@@ -92,7 +92,7 @@ async fn examine(directory: &Path) -> Findings {
     machine::check_disk(&mut findings, directory, summary);
     if let Ok(config) = &config {
         fleet::check(&mut findings, directory, config, running.as_ref());
-        bucket::check(&mut findings, config.bucket(), running.as_ref().map(|it| &it.node)).await;
+        bucket::check(&mut findings, directory, config.bucket(), running.is_some()).await;
         #[cfg(feature = "gpu")]
         machine::check_gpus(&mut findings, config, running.as_ref().map(|it| &it.node)).await;
     }

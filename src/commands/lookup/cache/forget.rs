@@ -24,6 +24,9 @@ use crate::request::{Accept, Terms};
 impl Cache<'_> {
     /// See [`crate::commands::forget`].
     pub(crate) async fn forget(&mut self) -> Result<Forgotten, EvalError> {
+        // Its lists lead to the answers of others too, whatever the caller accepts.
+        self.catch_up().await?;
+        self.host.for_hints().load_bucket_index(self.key(Scope::Shared)).await?;
         self.begin().await?;
         let mut digests = BTreeSet::new();
         while self.next_state().await?.is_some() {

@@ -32,6 +32,10 @@ pub(super) fn answer(
     id: ContentId,
     accept: Accept,
 ) {
+    #[cfg(feature = "bucket")]
+    if let Some(bucket) = effects.node.bucket() {
+        bucket.catch_up_soon();
+    }
     let (cassette, signer) = (effects.cassette(), Arc::clone(&effects.signer));
     effects.threads.run_for_peer(
         move |_| Input::TooBusyToServe(peer, ask),

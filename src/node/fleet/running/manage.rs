@@ -66,6 +66,10 @@ impl Node {
         name: &str,
         is_dry_run: bool,
     ) -> Result<(Expelled, Vec<Machine>), FleetError> {
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            bucket.read_before_change().await;
+        }
         let (me, identity) = (self.id(), self.network_identity()?.clone());
         let (members, mut machines) = (self.members().await?, self.machines().await?);
         if members.role(me) == Some(Role::Reader) {
@@ -137,6 +141,10 @@ impl Node {
         name: &str,
         is_one: bool,
     ) -> Result<FleetResponse, FleetError> {
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = self.bucket() {
+            bucket.read_before_change().await;
+        }
         let (identity, members) = (self.network_identity()?.clone(), self.members().await?);
         if self.id() != members.founder() {
             return Ok(FleetResponse::Refused(FleetRefusal::NotFounder(members.founder())));

@@ -177,16 +177,18 @@ impl Node {
             Ok(stored.unwrap_or_default().due_notes(&identity, &members, unix_micros()))
         };
         let notes = self.run_blocking(sign).await?;
-        if notes.is_empty() { Ok(()) } else { self.publish(notes).await }
-    }
-
-    /// Merges grants that this node has signed, and saves them.
-    pub(in crate::node) async fn publish(&self, grants: Vec<Grant>) -> Result<(), FleetError> {
-        // What a member has said there counts only if this node hears of it before that member goes.
+        if notes.is_empty() {
+            return Ok(());
+        }
         #[cfg(feature = "bucket")]
         if let Some(bucket) = self.bucket() {
             bucket.read_before_change().await;
         }
+        self.publish(notes).await
+    }
+
+    /// Merges grants that this node has signed, and saves them.
+    pub(in crate::node) async fn publish(&self, grants: Vec<Grant>) -> Result<(), FleetError> {
         self.tell_fabric(Input::grants_issued(self.id(), grants)).await?;
         // The loop handles events in order, so it has merged them when this returns.
         self.members().await?;

@@ -1,0 +1,41 @@
+//! Keeps the bucket key and the credentials out of answers. Readers of the bucket must not get them.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use memchr::memmem;
+
+use super::lock;
+
+pub(super) struct Secrets {
+    key: Option<String>,
+    /// The latest ones, since short-lived credentials are renewed.
+    credentials: Mutex<VecDeque<String>>,
+}
+
+impl Secrets {
+    pub(super) fn new(key: Option<String>) -> Self {
+        let secrets = Self { key, credentials: Mutex::default() };
+        for name in ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"] {
+            secrets.add(std::env::var(name).unwrap_or_default().trim());
+        }
+        secrets
+    }
+
+    pub(super) fn add(&self, credential: &str) {
+        let mut known = lock(&self.credentials);
+        if credential.len() >= MIN_LEN && !known.iter().any(|it| it == credential) {
+            known.push_front(credential.to_owned());
+            known.truncate(MAX_CREDENTIALS);
+        }
+    }
+
+    pub(super) fn occur_in(&self, bytes: &[u8]) -> bool {
+        let credentials = lock(&self.credentials).clone();
+        self.key.iter().chain(&credentials).any(|it| memmem::find(bytes, it.as_bytes()).is_some())
+    }
+}
+
+/// A shorter one, such as that of a test server, may be an ordinary word.
+const MIN_LEN: usize = 12;
+const MAX_CREDENTIALS: usize = 8;
