@@ -104,7 +104,7 @@ impl OpenError {
                 "stop the other process, or give this node a directory of its own"
             }
             Self::OtherNode { .. } => {
-                "use the key file or bucket key that belongs to this directory, or another directory"
+                "use the key file or bucket key of this directory, or another directory"
             }
             Self::Newer { .. } => "use the newer version again; this version cannot read its files",
             Self::EpochReused(_) => "generate a new random epoch id each time the ledger is opened",

@@ -7,7 +7,8 @@ use crate::node::bucket_calls::{BucketCall, BucketResponse};
 use crate::node::control::calls;
 
 impl Host {
-    /// The id of the bucket's index for a command's key. `None` if its entries stay on this machine.
+    /// The id of the bucket's index for a command's key. `None` if its entries stay on this
+    /// machine.
     pub(crate) fn bucket_index(&self, key: Digest) -> Result<Option<ContentId>, EvalError> {
         let entry = self.entry("bucket-index", key)?;
         Ok((!entry.request.stays_local()).then_some(entry.id))

@@ -124,7 +124,7 @@ pub struct NodeBuilder {
     pub(super) network: Option<Network>,
     /// `None` unless the node follows the configuration of a directory.
     #[cfg(feature = "bucket")]
-    pub(super) bucket: Option<super::BucketSettings>,
+    pub(super) bucket: Option<Arc<super::BucketSettings>>,
     /// From the key of the data directory, also if the node has a bucket key.
     pub(super) machine_secret: Option<crate::id::Digest>,
     /// Used instead of a data directory, with the node's key.

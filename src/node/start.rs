@@ -188,7 +188,7 @@ impl NodeBuilder {
                 .machine_secret
                 .unwrap_or_else(|| node_key::machine_secret(&identity.seed())),
             #[cfg(feature = "bucket")]
-            bucket: self.bucket.as_ref().and_then(super::bucket::State::new),
+            bucket: self.bucket.as_deref().and_then(super::bucket::State::new),
             fleet,
             #[cfg(feature = "net")]
             machines: super::fleet::running::MachineList::default(),

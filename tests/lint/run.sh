@@ -63,7 +63,7 @@ if ((${#python[@]})); then
         status=1
 fi
 if ((${#typed[@]})); then
-    "$tools/venv/bin/mypy" --disallow-untyped-defs --scripts-are-modules \
+    MYPYPATH=tests/bucket "$tools/venv/bin/mypy" --disallow-untyped-defs --scripts-are-modules \
         --cache-dir "$tools/mypy" "${typed[@]}" || status=1
 fi
 exit "$status"

@@ -19,8 +19,8 @@ use crate::message::Retraction;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Bulletin {
     pub(super) writer: NodeId,
-    /// Part of the names of all answers, and drawn for a fleet's first bulletin. So if all bulletins
-    /// are lost, so are the answers that they may have retracted.
+    /// Part of the names of all answers, and drawn for a fleet's first bulletin. So if all
+    /// bulletins are lost, so are the answers that they may have retracted.
     pub(super) era: u64,
     /// As `Trust::lost_at`, for nodes that have never known the expelled member.
     pub(super) lost_at: u64,
@@ -33,8 +33,8 @@ pub(super) struct Bulletin {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
-    /// Higher than that of the bulletins that this one replaces. A listing goes by name, so one that
-    /// is too late for those finds this one.
+    /// Higher than that of the bulletins that this one replaces. A listing goes by name, so one
+    /// that is too late for those finds this one.
     pub(super) generation: u64,
     pub(super) hash: Digest,
 }
@@ -113,8 +113,9 @@ impl Bulletins {
     /// The latest time of a retraction that does not count, or 0.
     ///
     /// Its signer may have lost its role before anybody could pass it on. Obeying it would give
-    /// strangers a say in the fleet, and ignoring it might bring a wrong answer back. So the bucket's
-    /// answers from before it are not used, which any of its writers can bring about anyway.
+    /// strangers a say in the fleet, and ignoring it might bring a wrong answer back. So the
+    /// bucket's answers from before it are not used, which any of its writers can bring about
+    /// anyway.
     pub(super) fn void_until(&self, members: &Members) -> u64 {
         let subject = |it: &Retraction| fingerprint(&(it.by, it.id, it.answer, it.of_anybody));
         let mut latest = BTreeMap::new();

@@ -50,6 +50,6 @@ impl Client {
 
 fn differs(what: &str) -> StartError {
     StartError::Config(format!(
-        "the running node has {what}, unlike this process; run `evalmesh stop`, or set EVALMESH_DATA"
+        "the running node has {what}, unlike this process; run `evalmesh stop` or set EVALMESH_DATA"
     ))
 }

@@ -1,8 +1,8 @@
 //! Bucket keys, and the nodes that know their fleet only from the bucket.
 //!
 //! A bucket key is the secret key of a labelled member, with the grants that prove that. The member
-//! has *left* from the start: its answers count, but no peer lets it connect or waits for it. So any
-//! number of nodes can be this member at once.
+//! has *left* from the start: its answers count, but no peer lets it connect or waits for it. So
+//! any number of nodes can be this member at once.
 //!
 //! Invariant: the key is never written to a file.
 

@@ -1,8 +1,8 @@
 //! An S3 bucket as a keeper that does nothing, for nodes of a fleet that never meet.
 //!
 //! It holds answers, in *indexes* and *packs* that may vanish at any time, and the fleet's grants
-//! and retractions, in *bulletins* that stay. `lookup` decides when to `fetch` and what to `upload`,
-//! and `statements` exchanges the bulletins. The fabric does not know of the bucket.
+//! and retractions, in *bulletins* that stay. `lookup` decides when to `fetch` and what to
+//! `upload`, and `statements` exchanges the bulletins. The fabric does not know of the bucket.
 //!
 //! Invariants: the bucket is not trusted. No answer is taken from it unless all its bulletins have
 //! been read. Its faults are misses, never errors of a lookup.

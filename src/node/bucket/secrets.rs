@@ -1,4 +1,5 @@
-//! Keeps the bucket key and the credentials out of answers. Readers of the bucket must not get them.
+//! Keeps the bucket key and the credentials out of answers. Readers of the bucket must not get
+//! them.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

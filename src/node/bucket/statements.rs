@@ -1,6 +1,7 @@
 //! Exchanges grants, labels and retractions with the bucket.
 //!
-//! A bucket cannot announce anything. So lookups list the bulletins, unless that has just been done.
+//! A bucket cannot announce anything. So lookups list the bulletins, unless that has just been
+//! done.
 //!
 //! Invariant: a bulletin is in the [`View`] only after the node has applied it.
 
@@ -166,7 +167,7 @@ impl Bucket {
                 && view.applied_for == self.digests().membership
         };
         let view = if let Some(view) = earlier.filter(is_same) {
-            View { listed_at, bulletins, ..*view }
+            View { bulletins, listed_at, ..*view }
         } else {
             let members = self.apply(&bulletins).await?;
             let applied_for = [members.digest(), members.label_digest()];

@@ -206,7 +206,7 @@ impl Bucket {
                 encode_answer(&evidence, &payloads).map(Some).map_err(ledger_error)
             };
             let Some(bytes) = self.node.run_blocking(encode).await? else {
-                tracing::warn!(%id, "an answer has the bucket's key or credentials, and stays here");
+                tracing::warn!(%id, "an answer with the bucket's key or credentials stays here");
                 self.state.counts.left_out.fetch_add(1, Relaxed);
                 continue;
             };

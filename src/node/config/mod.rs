@@ -317,7 +317,7 @@ impl NodeBuilder {
         self.name = Some(values.name.clone());
         #[cfg(feature = "bucket")]
         {
-            self.bucket = Some(values.bucket.clone());
+            self.bucket = Some(Arc::new(values.bucket.clone()));
         }
         if values.bucket.address.is_some() && !cfg!(feature = "bucket") {
             warn!("this build lacks the feature `bucket`, and does not use the bucket");

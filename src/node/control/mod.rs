@@ -96,17 +96,10 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         }
         Call::WithdrawReplaced(id) => node.withdraw_replaced(id).await.map(|()| Response::Done)?,
         #[cfg(feature = "bucket")]
-        Call::Bucket(call) => match node.bucket_call(call).await {
-            Err(super::FleetError::Node(error)) => return Err(error.into()),
-            response => Response::Bucket(response?),
-        },
+        Call::Bucket(call) => Response::Bucket(node.bucket_call(call).await.map_err(unwrapped)?),
         #[cfg(not(feature = "bucket"))]
         Call::Bucket(_) => Response::Bucket(super::bucket_calls::BucketResponse::NoBucket),
-        Call::Trust(call) => match node.trust_call(call).await {
-            // Clients fail over only on errors of this type.
-            Err(super::FleetError::Node(error)) => return Err(error.into()),
-            response => Response::Trust(response?),
-        },
+        Call::Trust(call) => Response::Trust(node.trust_call(call).await.map_err(unwrapped)?),
         Call::Delay(id, accept) => Response::Delay(node.delay(id, accept).await?),
         Call::Holders(id) => Response::Holders(node.holders(id).await?),
         #[cfg(feature = "gpu")]
@@ -193,4 +186,12 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
             return Err(CallError::NotInThisBuild("net".to_owned()));
         }
     })
+}
+
+/// Takes an error of the node out of its wrapper. Clients fail over only on those.
+fn unwrapped(error: super::FleetError) -> CallError {
+    match error {
+        super::FleetError::Node(error) => error.into(),
+        error => error.into(),
+    }
 }

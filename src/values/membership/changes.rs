@@ -103,8 +103,8 @@ impl Members {
         let Some(grant) = self.current_grant(self.founder, node, Role::Member) else {
             return Vec::new();
         };
-        let note = Note::new(Kind::Appointed, grant.version, node).subject();
-        self.grants_between(self.founder, note).chain([grant]).copied().collect()
+        let subject = Note::new(Kind::Appointed, grant.version, node).subject();
+        self.grants_between(self.founder, subject).chain([grant]).copied().collect()
     }
 
     /// Voids the signer's short-lived grants that have ended. `None` if nothing is due.

@@ -10,7 +10,7 @@ const MEMBER: Role = Role::Member;
 #[tokio::test(flavor = "multi_thread")]
 async fn thirty_two_readers_on_eight_nodes_watch_one_evaluation() {
     let speaker = Speaker::new();
-    let nodes = fleet([(); 8].map(|()| (speaker.builder(), MEMBER))).await;
+    let nodes = Box::pin(fleet([(); 8].map(|()| (speaker.builder(), MEMBER)))).await;
     let mut readers = vec![nodes[0].ask(speak()).stream()];
     speaker.say("one ");
     expect(&mut readers[0], "one ").await;
