@@ -31,6 +31,9 @@ pub(crate) enum Group<'a> {
 }
 
 impl Group<'_> {
+    /// In [`Self::Forgotten`], this stands for any inputs.
+    pub(crate) const ALL_INPUTS: Digest = Digest::from_bytes([0; 32]);
+
     /// What a result with this trace replaces.
     pub(crate) fn replaced_by(trace: &Trace) -> Option<Self> {
         Some(Self::Replaced(trace.call()?, trace.inputs_digest()?))
@@ -131,6 +134,7 @@ impl Cassette {
             && let Some(inputs) = trace.inputs_digest()
         {
             groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
+            groups.push(Group::Forgotten(call, Group::ALL_INPUTS));
         }
         if has_any(PATHS) {
             let paths = trace.roots.iter().filter(|root| is_path(root.kind));

@@ -51,7 +51,9 @@ impl Cassette {
             Retraction::NO_ANSWER => part.observed_at <= it.until,
             named => named == part.digest,
         };
-        let cutoffs = set.of_question(Group::Forgotten(part.call, part.inputs).id());
+        let cutoffs = [part.inputs, Group::ALL_INPUTS]
+            .into_iter()
+            .flat_map(|inputs| set.of_question(Group::Forgotten(part.call, inputs).id()));
         let me = self.inner.ledger.node();
         let cutoffs = cutoffs.filter(|it| it.by == me || it.concerns(part.producer));
         let mut covering = set.of_question(part.id).chain(cutoffs).filter(covers);

@@ -39,6 +39,11 @@ pub(super) async fn is_in_use(node: &Host) -> bool {
     response.is_ok_and(|it| it != BucketResponse::NoBucket)
 }
 
+/// Before a retraction, which must find all that it can.
+pub(super) async fn end_pause(node: &Host) {
+    status(node, BucketCall::Check).await;
+}
+
 pub(super) async fn warn_of_problem(node: &Host) {
     warn(node, BucketCall::Status).await;
 }

@@ -63,7 +63,12 @@ pub(super) async fn run(node: &Host, limit: Duration, tell: &dyn Fn(&str)) {
 async fn upload(node: &Host, tell: &dyn Fn(&str)) -> Result<(), String> {
     let Some(status) = bucket::status(node, BucketCall::Flush).await else { return Ok(()) };
     tell(&bucket::describe(&status));
-    status.problem.as_ref().map(bucket::with_hint).map_or(Ok(()), Err)
+    match status.problem.as_ref().map(bucket::with_hint) {
+        Some(why) if status.writes => return Err(why),
+        Some(why) => tell(&why),
+        None => {}
+    }
+    Ok(())
 }
 
 /// Fails with the reason why no keeper is known to have all answers.

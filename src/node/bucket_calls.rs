@@ -18,8 +18,8 @@ pub(crate) enum BucketCall {
     /// Reads the indexes of a command, so that lookups find the entries that they list. Without an
     /// `Accept`, the node's own holds.
     LoadIndex(ContentId, Option<Accept>),
-    /// Fetches those of these answers that the node lacks, all at once.
-    Fetch(Vec<ContentId>),
+    /// Fetches those of these answers that the node lacks, from this index.
+    Fetch(ContentId, Vec<ContentId>),
     Offer(Offer),
     Setup,
     Status,
@@ -54,7 +54,7 @@ pub(crate) enum BucketResponse {
     Status(Box<BucketStatus>),
     Key(Box<NewKey>),
     NotAdministrator,
-    /// In place of the status: this node has no bucket, but its fleet has bucket keys.
+    /// In place of the status: this node has no bucket, but its fleet uses one.
     OnlyOthers(Box<BucketProblem>),
 }
 

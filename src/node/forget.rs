@@ -215,6 +215,10 @@ impl Node {
             |it: &Record| Some((Group::replaced_by(it.trace.as_ref()?)?, it.observed_at));
         let mut groups: Vec<_> = held.iter().filter_map(replaced).collect();
         let now = self.unix_micros();
+        // The lists that lead to a result may expire before it does, and come back later.
+        if self.fleet_uses_bucket() {
+            groups.push((Group::Forgotten(call, Group::ALL_INPUTS), now));
+        }
         for digest in inputs {
             groups.push((Group::Forgotten(call, digest), now));
             if are_replaced {

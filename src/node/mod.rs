@@ -310,6 +310,14 @@ impl Node {
         self.inner.fleet.read().is_some()
     }
 
+    fn fleet_uses_bucket(&self) -> bool {
+        #[cfg(feature = "bucket")]
+        if self.inner.bucket.is_some() {
+            return true;
+        }
+        self.cassette().trust().is_some_and(|it| it.members.uses_bucket(self.unix_micros()))
+    }
+
     /// Queues an input for the fabric, the node's protocol state machine.
     async fn tell_fabric(&self, input: impl Into<ExtendedInput>) -> Result<(), EvalError> {
         self.inner.events.send(Event::Extended(input.into())).await.map_err(|_| EvalError::Closed)

@@ -234,6 +234,26 @@ class Distrust(Case):
         self.founder.env["EVALMESH_BUCKET"] = ""
         self.assertIn("the fleet uses a bucket", self.founder.test())
 
+    def test_forget_reaches_a_copy_of_what_has_expired_even_during_a_pause(self):
+        whole_job(saved := self.job())
+        for name in self.fleet.objects("/cache/"):
+            server.request("DELETE", name)
+        self.proxy.fault = lambda _: 503
+        self.founder.run("run", "true")
+        self.proxy.fault = lambda _: None
+        self.founder.run("run", "--forget", "sh", "test.sh")
+        self.assertIn(MISS, saved.test())
+
+    def test_later_failures_with_other_inputs_cost_one_request(self):
+        whole_job(self.job())
+        failing = self.job().write("broken", "")
+        for number in range(4):
+            failing.write("input", str(number)).test(status=1)
+        failing.run("stop")
+        self.proxy.requests.clear()
+        self.assertIn(HIT, self.job().test())
+        self.assertEqual(sum("/cache/1/" in it.path for it in self.proxy.requests), 3)
+
     def test_a_forgotten_answer_is_not_green_where_it_never_was(self):
         (job := self.job()).test()
         [answer] = re.findall("[0-9a-f]{64}", job.run("run", "--explain", "sh", "test.sh"))
@@ -263,6 +283,7 @@ class Distrust(Case):
             self.assertNotEqual(job.spawn(sys.executable, "tools.py"), first)
             del job.env["EVALMESH_BUCKET_KEY"], job.env["AWS_SECRET_ACCESS_KEY"]
             self.assertRegex(job.test(), "not cached: .*key or credentials")
+            self.assertIn("not cached", self.founder.write("input", secret).test())
 
     def test_answers_are_not_used_without_all_statements(self):
         whole_job(self.job())

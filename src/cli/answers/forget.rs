@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use super::hold::hold;
 use super::refuted;
+use crate::cli::bucket;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, note, print_text, runtime};
 use crate::client::Host;
@@ -55,10 +56,11 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     };
     runtime()?.block_on(async {
         let node = args.node.open(&BTreeSet::new()).await?;
+        bucket::end_pause(&node).await;
         if let Some(id) = args.id
             && let Some(is_cleared) = refuted::clear(&node, id).await?
         {
-            crate::cli::bucket::warn_unless_published(&node).await;
+            bucket::warn_unless_published(&node).await;
             node.close().await;
             return refuted::report(is_cleared);
         }
@@ -114,7 +116,7 @@ async fn retract(
     print_text(&format!("{count} answer{} retracted\n", if count == 1 { "" } else { "s" }))?;
     note_reach(node, retracted).await;
     if matches!(what, Forget::Dependants(_) | Forget::AnswerAndDependants(_))
-        && crate::cli::bucket::is_in_use(node).await
+        && bucket::is_in_use(node).await
     {
         note!("evalmesh: warning: dependants that only the bucket or its other users have stay");
     }
@@ -135,7 +137,7 @@ async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
     }
     let holders = node.holders(id).await?.nodes;
     let who = if holders.is_empty() {
-        if crate::cli::bucket::is_in_use(node).await {
+        if bucket::is_in_use(node).await {
             let message = "the answer is not retracted, because it was not found; a user of the \
                            bucket may still have it";
             return Err(Failure::new(exit::NOT_HELD, message, "run this on a machine that has it"));
@@ -158,7 +160,7 @@ async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
 pub(crate) async fn is_member_away(node: &Host) -> bool {
     // Without a fleet, the call fails.
     let absent = node.call(calls::absent()).await.unwrap_or_default();
-    absent.iter().any(|it| it.role == Role::Member) || crate::cli::bucket::is_in_use(node).await
+    absent.iter().any(|it| it.role == Role::Member) || bucket::is_in_use(node).await
 }
 
 /// Says what becomes of the answers that only other machines hold, which are not counted.
@@ -184,7 +186,7 @@ async fn note_reach_of_path(node: &Host) -> Result<(), Failure> {
 
 /// Warns of retractions that other nodes do not obey. Older nodes cannot tell.
 pub(crate) async fn note_reach(node: &Host, retracted: Vec<ContentId>) {
-    crate::cli::bucket::warn_unless_published(node).await;
+    bucket::warn_unless_published(node).await;
     let ids = node.call(calls::retracted_here_only(retracted)).await.unwrap_or_default();
     if !ids.is_empty() {
         let which =

@@ -312,6 +312,7 @@ async fn print_explanation(
 }
 
 async fn forget(host: &Host, data_dir: &Path, question: &Question) -> Result<u8, Failure> {
+    super::bucket::end_pause(host).await;
     let may_be_elsewhere = host.scope_of_questions().is_none() && is_member_away(host).await;
     let ids = match commands::forget(host, data_dir, question).await? {
         Forgotten::Answers(ids) => ids,

@@ -332,7 +332,7 @@ impl<'a> Cache<'a> {
         self.start.learn_earlier(&failures::of_nested(self.host, inputs.keys()).await?);
         Manifest::set_start(&mut reply, self.start.clone());
         if !reply.status.is_ok() {
-            self.announce_failure(inputs.clone()).await;
+            tokio::join!(biased; self.announce_failure(inputs.clone()), self.reload_bucket_index());
         }
         if self.has_read_an_edit(&inputs) {
             self.states.clear();

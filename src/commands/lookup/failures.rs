@@ -24,8 +24,8 @@ use crate::id::{ContentId, Digest};
 use crate::memo::entry::{self, Key};
 use crate::memo::refuted::{Refuted, Start, UsedPart};
 use crate::memo::state::BaseDirs;
-use crate::message::{ListHash, Subject};
-use crate::node::bucket_calls::BucketCall;
+use crate::message::{ListHash, Subject, Topic};
+use crate::node::bucket_calls::{BucketCall, BucketResponse, Offer};
 use crate::node::control::calls;
 use crate::node::list_request;
 use crate::node::refutations::FailedRun;
@@ -33,9 +33,6 @@ use crate::request::{Accept, Request, Terms};
 
 /// How long a comparison waits for a peer. After that it uses only what this node has.
 const PEER_TIMEOUT: Duration = Duration::from_millis(750);
-
-/// How many lists of failures are fetched from a bucket at once.
-const MAX_PREFETCHED: usize = 256;
 
 /// Inputs with 64 bits of their fingerprints. A collision can only make a command run.
 type List = Vec<(Input, u64)>;
@@ -111,7 +108,22 @@ async fn sign(
     let subject =
         Subject::in_state(start.topic_in(host), state.unwrap_or_else(|| Digest::of(&list.0)));
     host.call_if_known(calls::fail(subject, list)).await?;
+    if host.scope_of_questions().is_none() {
+        let offer = Offer {
+            index: bucket_index(start.topic),
+            hints: vec![list_request(list)?.id()?],
+            entries: Vec::new(),
+            by_id: Vec::new(),
+            is_new: true,
+        };
+        host.ask_bucket(BucketCall::Offer(offer)).await?;
+    }
     stored
+}
+
+/// The id of the bucket's index with the lists of a command's latest failures.
+fn bucket_index(topic: Topic) -> ContentId {
+    topic.bounds()[0]
 }
 
 /// The failures of the runs that have a [`nested::marker`] among these inputs.
@@ -219,17 +231,20 @@ impl<'a> Comparison<'a> {
         let mut failures: Vec<_> = self.refuted.unknown_to(pass, self.host).collect();
         // A node with a label signs each one twice.
         failures.dedup();
-        // In one round trip, and without the time limit for peers.
+        // One request, however many have failed. The bucket is not asked for single lists.
         let shared = failures.iter().filter(|it| it.subject.topic() == pass.topic);
-        let lists = shared.take(MAX_PREFETCHED).map(|it| Ok(list_request(it.list)?.id()?));
+        let lists = shared.map(|it| Ok(list_request(it.list)?.id()?));
         let lists = lists.collect::<Result<Vec<_>, EvalError>>()?;
-        self.host.ask_bucket(BucketCall::Fetch(lists)).await?;
+        let fetch = BucketCall::Fetch(bucket_index(pass.topic), lists);
+        let has_bucket = self.host.ask_bucket(fetch).await? != BucketResponse::NoBucket;
         let mut doubt = None;
         for failure in failures {
             let is_shared = failure.subject.topic() == pass.topic;
             let host = if is_shared { self.host.without_scope() } else { self.host.clone() };
             let is_later = pass.may_precede(failure.at);
-            if let Some(list) = self.fetch_list(&host, failure.list, is_later).await? {
+            if let Some(list) =
+                self.fetch_list(&host, failure.list, is_later && !has_bucket).await?
+            {
                 if !self.differs(failure, list, &read, environment).await? {
                     return Ok(Some(Unreplayable::Failed));
                 }

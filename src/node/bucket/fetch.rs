@@ -24,6 +24,7 @@ use crate::limits::MAX_PAYLOAD;
 use crate::message::ListedAnswer;
 use crate::node::bucket_calls::MEMO_ENTRY_POINT;
 use crate::record::Record;
+use crate::request::Accept;
 use crate::verified::{Checked, VerifiedReply};
 
 /// The producer of an answer that was stored.
@@ -100,6 +101,19 @@ impl Bucket {
         }
         let this = self.clone();
         self.spawn(async move { this.fetch_rows(rows).await }).await.ok()?
+    }
+
+    /// Fetches those of these answers that an index has and this node lacks.
+    pub(super) async fn fetch_all(&self, index: ContentId, ids: Vec<ContentId>) {
+        let mut is_loaded = false;
+        for id in ids {
+            if let Ok(None) = self.node.accepted_record(id, Accept::Members).await {
+                if !std::mem::replace(&mut is_loaded, true) {
+                    self.load_index(index).await;
+                }
+                self.fetch_loaded(id).await;
+            }
+        }
     }
 
     /// Fetches the answers to a question that this node lacks.
@@ -211,7 +225,10 @@ impl Bucket {
         let members = self.members();
         let has_its_label =
             record.tenure().is_none_or(|it| members.tenure(record.producer) == Some(it));
-        if !members.is_member(record.producer) || !has_its_label {
+        // Only its inviter ends a short-lived member, and that may be switched off.
+        let has_ended =
+            members.member_until(record.producer).is_some_and(|end| end < self.node.unix_micros());
+        if !members.is_member(record.producer) || has_ended || !has_its_label {
             return Err(Rejected::Stranger(record.producer));
         }
         if is_in_doubt(&record, view)

@@ -52,6 +52,16 @@ impl BucketKey {
         self.identity().node()
     }
 
+    /// Whether these bytes have the start of any key. A mere mention of [`PREFIX`] is none.
+    pub(super) fn occurs_in(bytes: &[u8]) -> bool {
+        const LEN: usize = 128;
+        memchr::memmem::find_iter(bytes, PREFIX).any(|at| {
+            bytes[at + PREFIX.len()..]
+                .get(..LEN)
+                .is_some_and(|it| URL_SAFE_NO_PAD.decode(it).is_ok())
+        })
+    }
+
     /// The part of its text that has only the secret key.
     pub(super) fn secret_text(&self) -> String {
         URL_SAFE_NO_PAD.encode(&self.seed[..self.seed.len() / 3 * 3])
@@ -165,6 +175,8 @@ mod tests {
         members.merge(founder.node(), members.promote(&founder, other.node()));
         for whole in [text(&founder, &members), text(&other, &members)] {
             let key = BucketKey::parse(&whole).unwrap();
+            assert!(BucketKey::occurs_in(format!("KEY={whole}").as_bytes()));
+            assert!(!BucketKey::occurs_in(include_bytes!("key.rs")));
             members.merge(founder.node(), key.grants.clone());
             assert_eq!(members.access(key.node()), None);
             for position in (PREFIX.len()..whole.len()).step_by(17) {

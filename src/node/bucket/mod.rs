@@ -26,7 +26,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::sync::Semaphore;
 
 use self::fault::{Breaker, Fault};
@@ -41,7 +40,7 @@ use super::{FleetError, Node, spawn};
 use crate::error::EvalError;
 use crate::membership::Members;
 use crate::reply::{Payload, Reply};
-use crate::request::{Accept, Label};
+use crate::request::Label;
 
 /// A node's way to its bucket. It does not keep the node running.
 #[derive(Clone)]
@@ -114,8 +113,8 @@ impl Node {
         if let Some(bucket) = self.bucket() {
             return bucket.problem();
         }
-        self.cassette().trust()?.members.has_bucket_keys().then(|| BucketProblem {
-            what: "the fleet uses a bucket; without it, this node exchanges retractions with jobs \
+        self.fleet_uses_bucket().then(|| BucketProblem {
+            what: "the fleet uses a bucket, and this node exchanges retractions with it \
                    only through other members, and late"
                 .to_owned(),
             remedy: "set `bucket` in config.toml, and run `evalmesh stop`".to_owned(),
@@ -126,7 +125,7 @@ impl Node {
     pub(super) fn check_for_secrets(&self, reply: &Reply) -> Result<(), EvalError> {
         let Some(state) = &self.inner.bucket else { return Ok(()) };
         if reply.payloads().filter_map(Payload::bytes).any(|it| state.s3.secrets.occur_in(it)) {
-            let why = "an answer that has the bucket's key or credentials is not recorded";
+            let why = "not recorded, since it has the bucket's key or credentials";
             tracing::warn!("{why}");
             return Err(EvalError::Ledger(why.to_owned()));
         }
@@ -208,14 +207,7 @@ impl Bucket {
                 let has_entries = is_wanted && self.load_index(index).await;
                 return Ok(BucketResponse::Loaded { has_entries });
             }
-            BucketCall::Fetch(ids) => {
-                let fetch = |id| async move {
-                    if let Ok(None) = self.node.accepted_record(id, Accept::Members).await {
-                        self.fetch(id).await;
-                    }
-                };
-                join_all(ids.into_iter().map(fetch)).await;
-            }
+            BucketCall::Fetch(index, ids) => self.fetch_all(index, ids).await,
             BucketCall::Offer(offer) => self.offer(offer),
             BucketCall::Setup => return Ok(BucketResponse::Setup(Box::new(self.setup()))),
             BucketCall::Status => {

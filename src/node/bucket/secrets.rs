@@ -6,6 +6,7 @@ use std::sync::Mutex;
 
 use memchr::memmem;
 
+use super::key::BucketKey;
 use super::lock;
 
 pub(super) struct Secrets {
@@ -33,8 +34,15 @@ impl Secrets {
 
     pub(super) fn occur_in(&self, bytes: &[u8]) -> bool {
         let credentials = lock(&self.credentials).clone();
-        self.key.iter().chain(&credentials).any(|it| memmem::find(bytes, it.as_bytes()).is_some())
+        let mut pieces = self.key.iter().chain(&credentials).flat_map(|it| halves(it.as_bytes()));
+        pieces.any(|piece| memmem::find(bytes, piece).is_some()) || BucketKey::occurs_in(bytes)
     }
+}
+
+/// A large value is stored in several answers. If that splits a secret, one half is still whole.
+fn halves(secret: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let is_long = secret.len() >= 3 * MIN_LEN;
+    secret.chunks(if is_long { secret.len().div_ceil(2) } else { secret.len() })
 }
 
 /// A shorter one, such as that of a test server, may be an ordinary word.

@@ -84,13 +84,12 @@ impl Bucket {
         }
     }
 
-    /// As [`Self::catch_up`], but up to this moment. A node can pass on what a member has said only
-    /// if it has read that before the member loses its role.
+    /// As [`Self::catch_up`], but up to this moment and despite a pause. A node can pass on what a
+    /// member has said only if it has read that before the member loses its role.
     pub(in crate::node) async fn read_before_change(&self) {
-        if let Some(view) = lock(&self.state.view).as_mut() {
-            Arc::make_mut(view).listed_at = 0;
-        }
-        self.catch_up().await;
+        let this = self.clone();
+        let checking = self.spawn(async move { this.check().await });
+        drop(self.spawn(async move { drop(timeout(MAX_WAIT, checking).await) }).await);
     }
 
     /// Waits until the bucket has this node's statements, or fails. A job may end at any moment.
@@ -122,6 +121,13 @@ impl Bucket {
                 self.read_now().await;
             } else if is_due {
                 self.read_unless_recent().await;
+            }
+            let note =
+                self.members().note_bucket(&self.node.inner.identity, self.node.unix_micros());
+            if let Some(note) = note.filter(|_| self.is_usable())
+                && let Err(error) = self.node.publish(vec![note]).boxed().await
+            {
+                tracing::debug!(%error, "the use of the bucket is not noted");
             }
             if may_write && self.is_usable() {
                 self.write_news().await;

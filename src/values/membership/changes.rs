@@ -12,6 +12,8 @@ use crate::identity::Signer;
 const MAX_ADOPTED: usize = 1024;
 /// With more notes about expired invitations than this, a node voids them.
 const MAX_EXPIRED_NOTES: usize = 256;
+/// How often the use of a bucket is noted.
+const BUCKET_NOTE_SECONDS: u32 = 7 * 24 * 3600;
 
 impl Members {
     /// Withdraws the signer's grant for a node. An administrator also bans the node.
@@ -92,9 +94,23 @@ impl Members {
         self.departures.contains(&Note::new(Kind::Left, FINAL, node))
     }
 
-    #[cfg(feature = "bucket")]
-    pub(crate) fn has_bucket_keys(&self) -> bool {
+    /// Whether the fleet has a bucket key, or a member has lately used a bucket.
+    pub(crate) fn uses_bucket(&self, now: u64) -> bool {
         self.departures.iter().any(|note| note.number == FINAL)
+            || self.has_noted_bucket(now, 2 * BUCKET_NOTE_SECONDS)
+    }
+
+    /// Tells members without the setting that there is a bucket. `None` if that is not due.
+    #[cfg(feature = "bucket")]
+    pub(crate) fn note_bucket(&self, signer: &dyn Signer, now: u64) -> Option<Grant> {
+        let is_due = self.access(signer.node()) == Some(Role::Member)
+            && !self.has_noted_bucket(now, BUCKET_NOTE_SECONDS);
+        is_due.then(|| self.sign_note(signer, Note::BUCKET, seconds(now)))
+    }
+
+    fn has_noted_bucket(&self, now: u64, max_age: u32) -> bool {
+        let mut times = self.admissions.keys().filter_map(|by| self.noted(*by, Note::BUCKET));
+        times.any(|at| seconds(now).saturating_sub(at) < max_age)
     }
 
     /// The grants that make a node an administrator. The founder needs none.

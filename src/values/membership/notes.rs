@@ -47,6 +47,8 @@ pub(super) enum Kind {
     /// The node has gone with a member that the signer expelled, or has lost its label with the
     /// rank of its inviter. Any member may invite it again.
     Dropped = 7,
+    /// The signer has used a bucket at the time `Grant::version`.
+    Bucket = 8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +60,7 @@ pub(super) struct Note {
 
 impl Note {
     pub(super) const HORIZON: Self = Self { kind: Kind::Horizon, number: 0, about: [0; 20] };
+    pub(super) const BUCKET: Self = Self { kind: Kind::Bucket, ..Self::HORIZON };
 
     pub(super) fn new(kind: Kind, number: u32, node: NodeId) -> Self {
         Self { kind, number, about: prefix(node.as_bytes()) }
@@ -68,11 +71,11 @@ impl Note {
         use Kind::*;
         let rest = grant.node.as_bytes().strip_prefix(&MAGIC).filter(|_| grant.role.is_none())?;
         let (&[kind, a, b, c, d], about) = rest.split_first_chunk::<5>()?;
-        let kinds = [Appointed, Banned, Left, Readmitted, Used, Horizon, Dropped];
+        let kinds = [Appointed, Banned, Left, Readmitted, Used, Horizon, Dropped, Bucket];
         let kind = kinds.into_iter().find(|known| *known as u8 == kind)?;
         let note = Self { kind, number: u32::from_be_bytes([a, b, c, d]), about: prefix(about) };
         // An older node can be told to expel any id, but not with this version.
-        (matches!(kind, Used | Horizon) || grant.version == FINAL).then_some(note)
+        (matches!(kind, Used | Horizon | Bucket) || grant.version == FINAL).then_some(note)
     }
 
     /// The value of [`Grant::node`].

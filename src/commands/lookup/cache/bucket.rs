@@ -35,6 +35,16 @@ impl Cache<'_> {
         self.host.load_bucket_index(self.key(Scope::Shared)).await
     }
 
+    /// Lets a failure be compared with the runs that have ended since its lookup.
+    pub(super) async fn reload_bucket_index(&self) {
+        if self.bucket != BucketIndex::NoBucket
+            && !self.question.is_compiler()
+            && let Err(error) = self.host.load_bucket_index(self.key(Scope::Shared)).await
+        {
+            tracing::debug!(%error, "the bucket's index is not loaded again");
+        }
+    }
+
     /// Has the entries of a state uploaded, with its list. `is_new` is false after a hit.
     pub(super) async fn offer_to_bucket(&self, state: State, list: Digest, is_new: bool) {
         // Runners often have the same host name and path, and would share the key of a folder.

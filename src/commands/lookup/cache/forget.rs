@@ -34,11 +34,12 @@ impl Cache<'_> {
             let inputs = list.map(|input| (input.clone(), self.fingerprints[input])).collect();
             digests.extend(self.trace(&inputs).inputs_digest());
         }
+        let call = ContentId::from_bytes(*self.key(Scope::Shared).as_bytes());
         if self.states.is_empty() {
-            return Ok(Forgotten::Answers(Vec::new()));
+            // With a bucket, the node cuts off the answers for any inputs.
+            return Ok(Forgotten::Answers(self.cut_off(call, digests).await?));
         }
 
-        let call = ContentId::from_bytes(*self.key(Scope::Shared).as_bytes());
         let mut parts = self.parts(call, &digests).await?;
         // The cutoff also covers the answers that the caller does not accept.
         let anybody = self.host.accept(Accept::Members);
