@@ -7,9 +7,22 @@ use crate::request::{Accept, Label};
 
 /// The variable with a bucket key. No command gets it.
 pub(crate) const BUCKET_KEY_VAR: &str = "EVALMESH_BUCKET_KEY";
+/// Set in its place by [`withhold_key`].
+#[cfg(any(feature = "bucket", feature = "cli"))]
+pub(crate) const KEY_WITHHELD_VAR: &str = "EVALMESH_KEY_WITHHELD";
 /// The entry point of the requests of `memo/entry`. The bucket has these in their command's index.
 #[cfg(feature = "bucket")]
 pub(crate) const MEMO_ENTRY_POINT: &str = "evalmesh run";
+
+/// For a command that may begin before the node. It must not start one, which would take a trusted
+/// job for one that only reads.
+#[cfg(feature = "cli")]
+pub(crate) fn withhold_key(command: &mut std::process::Command) {
+    if std::env::var_os(BUCKET_KEY_VAR).is_some_and(|it| !it.is_empty()) {
+        command.env(KEY_WITHHELD_VAR, "1");
+    }
+    command.env_remove(BUCKET_KEY_VAR);
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum BucketCall {

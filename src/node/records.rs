@@ -60,6 +60,11 @@ impl Node {
         evaluated.mark_if_local(&resolved.request);
         #[cfg(feature = "bucket")]
         let bucket = self.bucket_for(&resolved.request);
+        #[cfg(feature = "bucket")]
+        if let Some(bucket) = bucket.as_ref().filter(|_| evaluated.trace.is_some()) {
+            // A cutoff from during the run decides the record's date.
+            bucket.catch_up().await;
+        }
         // This handle must not keep the node alive: it could not stop on its own thread.
         let node = Self { inner: std::sync::Arc::clone(&self.inner), _guard: None };
         let (producer, now) = (self.id(), self.unix_micros());

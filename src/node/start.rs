@@ -157,7 +157,7 @@ impl NodeBuilder {
         use super::bucket::{BucketKey, choose_fleet};
 
         let Some(settings) = &self.bucket else { return Ok((own, joined)) };
-        let key = BucketKey::from_environment()?;
+        let key = BucketKey::for_new_node()?;
         let fleet = choose_fleet(joined, key.as_ref(), settings, self.data_dir.as_deref())?;
         if fleet.has_no_peers {
             self.network = None;

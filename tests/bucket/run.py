@@ -39,6 +39,20 @@ if sys.argv[1:]:
     inner.options(policy="write-only")()
 print(outer())
 """
+SLOW_TOOL = """
+import evalmesh, os, sys, time
+
+@evalmesh.tool(observed=True, identity="app")
+def look(call: evalmesh.Call) -> str:
+    if sys.argv[1] == "files":
+        call.read_text("input")
+    open("began", "w").close()
+    while os.path.exists("hold"):
+        time.sleep(0.05)
+    return os.urandom(8).hex()
+
+print(look.options(policy="write-only")() if sys.argv[2:] else look())
+"""
 
 
 def whole_job(machine, *options, status=0):
@@ -112,6 +126,23 @@ class Sharing(Case):
         let_statements_age()
         self.assertNotEqual(new, old)
         self.assertEqual(second.spawn(sys.executable, "tools.py"), new)
+
+    def test_a_slower_run_does_not_undo_a_refresh(self):
+        for inputs in ["files", "none"]:
+            source = SLOW_TOOL.replace("look", f"look_at_{inputs}")
+            slow, quick, later = (self.job().write("t.py", source) for _ in range(3))
+            argv = [sys.executable, "t.py", inputs]
+            with ThreadPoolExecutor() as pool:
+                run = pool.submit(slow.write("hold", "").spawn, *argv)
+                while not (run.done() or (slow.project / "began").exists()):
+                    time.sleep(0.05)
+                new = quick.spawn(*argv, "refresh")
+                quick.run("stop")
+                let_statements_age()
+                (slow.project / "hold").unlink()
+                self.assertNotEqual(run.result(), new)
+            slow.run("stop")
+            self.assertEqual(later.spawn(*argv), new, inputs)
 
     def test_a_model_call_is_paid_once(self):
         argv = [sys.executable, "-B", server.ROOT / "tests/proxy/upstream.py", "8080"]
@@ -310,6 +341,14 @@ class Distrust(Case):
         everything = b"".join([told.encode(), *stored])
         for secret in [seed, *map(str.encode, [seed.hex(), self.fleet.key[:60], server.WRITER[1]])]:
             self.assertFalse(secret in everything, secret)
+
+    def test_a_command_in_a_trusted_job_starts_no_node_without_the_key(self):
+        whole_job(self.founder)
+        job = self.job(EVALMESH_FOUNDER=self.fleet.founder_id)
+        argv = ["tape", "--file", "t.jsonl", "--", EVALMESH, "run", "-v", "sh", "test.sh"]
+        self.assertIn("is withheld from this command", job.run(*argv))
+        job.run("run", "true")
+        self.assertIn(MISS, job.run(*argv))
 
     def test_a_job_does_not_use_a_node_with_other_settings(self):
         whole_job(self.founder)

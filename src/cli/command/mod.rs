@@ -546,7 +546,7 @@ pub(super) fn exec(
     let spelled = observe::spelled_program(program, &argv[0], path.as_deref(), &cwd);
     let mut command = std::process::Command::new(spelled);
     observe::restore_startup_state(&mut command);
-    command.env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR);
+    crate::node::bucket_calls::withhold_key(&mut command);
     for name in withheld {
         command.env_remove(name);
     }

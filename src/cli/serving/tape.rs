@@ -193,7 +193,7 @@ async fn host_for_tape(tape: &Path) -> Result<Host, Failure> {
 }
 
 async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> {
-    command.env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR);
+    crate::node::bucket_calls::withhold_key(command);
     let options = args.options()?;
     let failed = |error: io::Error| Failure::new(exit::FAILED, error.to_string(), None);
     let setup = setup(&options)?.counted().map_err(failed)?;

@@ -17,7 +17,7 @@ use crate::fabric::ExtendedInput;
 use crate::id::NodeId;
 use crate::identity::{Ed25519, Identity, Signer};
 use crate::membership::{Grant, LabelGrant, Members, Role};
-use crate::node::bucket_calls::{BUCKET_KEY_VAR, BucketResponse, NewKey};
+use crate::node::bucket_calls::{BUCKET_KEY_VAR, BucketResponse, KEY_WITHHELD_VAR, NewKey};
 use crate::node::config::bucket::BucketSettings;
 use crate::node::fleet::file::{Fleet, FleetFile};
 use crate::node::{FleetError, StartError, random};
@@ -41,6 +41,16 @@ impl BucketKey {
         }
         let invalid = || wrong("is not the whole line from `evalmesh invite --bucket-key`");
         Self::parse(&text).map(Some).ok_or_else(invalid)
+    }
+
+    /// As [`Self::from_environment`], but fails in a command from which the key is withheld.
+    pub(crate) fn for_new_node() -> Result<Option<Self>, StartError> {
+        match Self::from_environment()? {
+            None if std::env::var_os(KEY_WITHHELD_VAR).is_some() => Err(wrong(
+                "is withheld from this command; start the node before it with `evalmesh run true`",
+            )),
+            key => Ok(key),
+        }
     }
 
     #[cfg(feature = "cli")]
