@@ -44,14 +44,13 @@ import evalmesh, os, sys, time
 
 @evalmesh.tool(observed=True, identity="app")
 def look(call: evalmesh.Call) -> str:
-    if sys.argv[1] == "files":
-        call.read_text("input")
-    open("began", "w").close()
+    call.read_text("input")
+    open("../began", "w").close()
     while os.path.exists("hold"):
         time.sleep(0.05)
     return os.urandom(8).hex()
 
-print(look.options(policy="write-only")() if sys.argv[2:] else look())
+print(look.options(policy="write-only")() if sys.argv[1:] else look())
 """
 
 
@@ -127,22 +126,30 @@ class Sharing(Case):
         self.assertNotEqual(new, old)
         self.assertEqual(second.spawn(sys.executable, "tools.py"), new)
 
-    def test_a_slower_run_does_not_undo_a_refresh(self):
-        for inputs in ["files", "none"]:
-            source = SLOW_TOOL.replace("look", f"look_at_{inputs}")
-            slow, quick, later = (self.job().write("t.py", source) for _ in range(3))
-            argv = [sys.executable, "t.py", inputs]
-            with ThreadPoolExecutor() as pool:
-                run = pool.submit(slow.write("hold", "").spawn, *argv)
-                while not (run.done() or (slow.project / "began").exists()):
+    def call_slowly(self, source, meanwhile):
+        """The value of a tool in one job, and the result of what happens while it runs."""
+        job = self.job().write("hold", "")
+        with ThreadPoolExecutor() as pool:
+            run = pool.submit(job.write("t.py", source).spawn, sys.executable, "t.py")
+            try:
+                while not (run.done() or (job.home / "began").exists()):
                     time.sleep(0.05)
-                new = quick.spawn(*argv, "refresh")
-                quick.run("stop")
+                result = meanwhile()
                 let_statements_age()
-                (slow.project / "hold").unlink()
-                self.assertNotEqual(run.result(), new)
-            slow.run("stop")
-            self.assertEqual(later.spawn(*argv), new, inputs)
+            finally:
+                (job.project / "hold").unlink()
+        job.run("stop")
+        return run.result().split()[0], result
+
+    def call(self, source, *args):
+        job = self.job().write("t.py", source)
+        return (job.spawn(sys.executable, "t.py", *args) + job.run("stop")).split()[0]
+
+    def test_a_retraction_covers_a_run_that_is_under_way(self):
+        old, _ = self.call_slowly(SLOW_TOOL, lambda: self.founder.run("forget", "--path", "input"))
+        new = self.call(SLOW_TOOL)
+        self.assertNotEqual(new, old)
+        self.assertEqual(self.call(SLOW_TOOL), new)
 
     def test_a_model_call_is_paid_once(self):
         argv = [sys.executable, "-B", server.ROOT / "tests/proxy/upstream.py", "8080"]
