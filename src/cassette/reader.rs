@@ -160,7 +160,12 @@ impl Cassette {
     pub(crate) fn date(&self, metadata: &mut Observation, facts: &mut Facts) {
         let now = metadata.observed_at;
         let earliest = self.date_among_cutoffs(metadata.trace.as_ref(), facts.duration, now);
-        metadata.observed_at = self.observed_at(metadata.request, &metadata.class, earliest);
+        // A run that was cut off must not come after the answer that has replaced it.
+        metadata.observed_at = if earliest < now {
+            earliest
+        } else {
+            self.observed_at(metadata.request, &metadata.class, earliest)
+        };
         facts.note_postdating(now, metadata.observed_at);
     }
 

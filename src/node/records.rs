@@ -61,10 +61,7 @@ impl Node {
         #[cfg(feature = "bucket")]
         let bucket = self.bucket_for(&resolved.request);
         #[cfg(feature = "bucket")]
-        if let Some(bucket) = bucket.as_ref().filter(|_| evaluated.trace.is_some()) {
-            // A cutoff from during the run decides the record's date.
-            bucket.catch_up().await;
-        }
+        self.read_cutoffs_for(&resolved.request, &evaluated).await;
         // This handle must not keep the node alive: it could not stop on its own thread.
         let node = Self { inner: std::sync::Arc::clone(&self.inner), _guard: None };
         let (producer, now) = (self.id(), self.unix_micros());
@@ -111,6 +108,14 @@ impl Node {
         }
         Traced::begin(Operation::Record(id)).end(|| Ended::computed(answer, is_reused));
         Ok(id)
+    }
+
+    /// A cutoff from during a run decides the date of its record, and a bucket announces none.
+    #[cfg(feature = "bucket")]
+    pub(super) async fn read_cutoffs_for(&self, request: &Request, evaluated: &Evaluated) {
+        if let Some(bucket) = self.bucket_for(request).filter(|_| evaluated.trace.is_some()) {
+            bucket.catch_up().await;
+        }
     }
 
     /// The record of an answer that this node holds: who answered, when, and from what.

@@ -18,6 +18,7 @@ import time
 import unittest
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import server
@@ -150,6 +151,12 @@ class Sharing(Case):
         new = self.call(SLOW_TOOL)
         self.assertNotEqual(new, old)
         self.assertEqual(self.call(SLOW_TOOL), new)
+
+    def test_a_slower_run_does_not_undo_a_refresh(self):
+        without_files = SLOW_TOOL.replace('call.read_text("input")', "").replace("look", "ask")
+        for source in [SLOW_TOOL, without_files]:
+            _, new = self.call_slowly(source, partial(self.call, source, "refresh"))
+            self.assertEqual(self.call(source), new, source)
 
     def test_a_model_call_is_paid_once(self):
         argv = [sys.executable, "-B", server.ROOT / "tests/proxy/upstream.py", "8080"]

@@ -382,6 +382,8 @@ impl Effects for NodeEffects {
             // in the recorder's queue and in the loop's.
             let node = self.node.clone();
             spawn(&self.node.inner.runtime, async move {
+                #[cfg(feature = "bucket")]
+                node.read_cutoffs_for(&resolved.request, &evaluated).await;
                 let metadata = Observation::of(id, &resolved, &evaluated, node.unix_micros());
                 let recorded = node.record_with_retry(metadata, evaluated.reply).await;
                 // Its callers may have left.
