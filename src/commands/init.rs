@@ -27,6 +27,13 @@ const HEAD: &str = "\
 # export. A name may contain `*`. Add a variable here when a command needs it.
 ";
 
+/// It is only offered, since it changes how vitest is started.
+const TEST_FILES: &str = "
+# After an edit, vitest runs only the test files that the edit can reach. evalmesh loads a plugin
+# into it for that.
+# test_files = true
+";
+
 const EXAMPLES: &str = r#"
 # Further commands that are run only for their output and exit status.
 # checks = ["./ci.sh"]
@@ -60,6 +67,9 @@ pub(crate) fn propose(workspace: &Path, project: &Project) -> (PathBuf, Option<S
     let named: BTreeSet<_> = files.iter().flat_map(|path| variables_of(path)).collect();
     add_group(&mut text, "Named in the project's files", named.into_iter(), &mut listed);
     text.push_str("]\n");
+    if !project.test_files && files.iter().any(|path| uses_vitest(path)) {
+        text.push_str(TEST_FILES);
+    }
     // The list goes first, because a key after a table would belong to that table.
     let text = match fs::read_to_string(&path) {
         Ok(old) if old.contains("\r\n") => text.replace('\n', "\r\n") + "\r\n" + without_mark(&old),
@@ -67,6 +77,16 @@ pub(crate) fn propose(workspace: &Path, project: &Project) -> (PathBuf, Option<S
         Err(_) => text + EXAMPLES,
     };
     (path, Some(text))
+}
+
+fn uses_vitest(path: &Path) -> bool {
+    path.ends_with("package.json")
+        && fs::read_to_string(path).is_ok_and(|text| text.contains("\"vitest\""))
+}
+
+/// Whether a proposal offers `test_files`.
+pub(crate) fn offers_test_files(text: &str) -> bool {
+    text.lines().any(|line| line == "# test_files = true")
 }
 
 /// A byte order mark is valid only at the start of a file.

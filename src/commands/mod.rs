@@ -48,10 +48,12 @@ pub(crate) use self::key::question::{NESTED_RUN_VAR, Question, TurnOptions};
 pub(crate) use self::key::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
 use self::lookup::cache::{Cache, ListId};
 use self::lookup::download::Downloads;
+use self::lookup::test_files::Notes;
 use self::lookup::turn::{self, Asked, Turn};
 pub(crate) use self::lookup::{explain, nested};
-pub(crate) use self::parts::{PartCache, Tally, Terms, stand_in};
+pub(crate) use self::parts::{FileTally, PartCache, Tally, Terms, stand_in};
 use self::progress::Progress;
+pub(crate) use self::reasons::all_files_run::AllFilesRun;
 pub(crate) use self::reasons::doubt::Doubt;
 pub(crate) use self::reasons::unrecordable::Unrecordable;
 pub(crate) use self::reasons::unreplayable::Unreplayable;
@@ -184,7 +186,7 @@ async fn run_with(
     let is_recorded = !matches!(outcome.provenance, Provenance::Ran(Err(_)));
     let id = cache.answer.filter(|_| is_recorded).map(|(id, _)| id);
     progress::count(host, question, id, outcome.took, counted).await;
-    progress::credit_parts(host, question, outcome.parts.saved).await;
+    progress::credit_parts(host, question, outcome.parts.saved_in_all()).await;
     Ok(outcome)
 }
 
@@ -341,7 +343,7 @@ pub(crate) async fn observe_build(
         None => running.await?,
     };
     if let Some(host) = &host {
-        progress::credit_parts(host, question, parts.saved).await;
+        progress::credit_parts(host, question, parts.saved_in_all()).await;
     }
     let kept = answer.map(drop);
     if let Err(reason) = &kept
@@ -373,7 +375,8 @@ pub(crate) async fn forget(
     data_dir: &Path,
     question: &Question,
 ) -> Result<Forgotten, EvalError> {
-    History::open(data_dir, &question.dirs.workspace).forget_runs(question.key());
+    let history = History::open(data_dir, &question.dirs.workspace);
+    history.forget_runs(question.key());
     let mut all = Vec::new();
     let mut flaky = None;
     let nested = question.as_nested();
@@ -389,6 +392,8 @@ pub(crate) async fn forget(
     if flaky.is_none() && foreign.is_some_and(|ids| ids.is_empty()) {
         Box::pin(Cache::end_unseen_passes(&caches)).await;
     }
+    // After an edit, or if one file is not cached, the command has no answer that names them.
+    all.extend(caches[0].retract_parts(Notes::read(&history, question).answers()).await?);
     Ok(flaky.unwrap_or(Forgotten::Answers(all)))
 }
 

@@ -30,6 +30,7 @@ mod processes;
 mod reads;
 mod resolve;
 pub(super) mod terminal;
+mod test_file;
 mod toolchain;
 mod versions;
 mod warnings;
@@ -120,6 +121,8 @@ pub(super) struct Watcher<'a> {
     /// Asked at most once, after the command has exited.
     files_by_git: OnceCell<Option<HashMap<PathBuf, bool>>>,
     former_texts: FormerTexts,
+    /// See [`Observed::served_code`].
+    served_code: Vec<u8>,
     searches: Searches,
     /// The paths that it changed. A newly created directory stands for everything below it.
     changed: BTreeMap<PathBuf, ChangedPath>,
@@ -421,6 +424,7 @@ impl<'a> Watcher<'a> {
             adopted_updates: Vec::new(),
             files_by_git: OnceCell::new(),
             former_texts: FormerTexts::default(),
+            served_code: Vec::new(),
             searches: Searches::new(),
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),
@@ -463,6 +467,7 @@ impl<'a> Watcher<'a> {
     /// Tracks what has happened before the first event.
     fn track_start(&mut self) {
         let question = self.question;
+        self.apply_runner();
         if let Some(rule) = self.processes.traits().compiler {
             let args = question.argv.get(1..).unwrap_or_default();
             self.track_compiler(

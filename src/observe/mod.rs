@@ -98,6 +98,7 @@ pub(crate) struct Process {
     pub(crate) parent: Option<usize>,
     /// What it has executed. `None` after a `fork`: it still runs the program of its parent.
     pub(crate) program: Option<Program>,
+    pub(crate) pid: u32,
 }
 
 /// What a successful `exec` has started.
@@ -267,6 +268,9 @@ pub(crate) trait EventSink {
     /// A process signals or inspects the process with this number, or else uses a socket or a
     /// process group by which it may reach any other process of the command.
     fn on_contact(&mut self, _other: Option<usize>) {}
+    /// A process uses a socket through which it reaches only the process with this number, or
+    /// which is its own and has no address that another process could know beforehand.
+    fn on_socket(&mut self, _owner: usize) {}
     /// A process takes, tests or releases a lock on a file.
     fn on_lock(&mut self, _path: &Path) {}
     /// Called a few times a second, also while the command is silent.
@@ -374,6 +378,13 @@ pub(crate) fn is_allowed() -> bool {
 /// another user's file, and on network file systems.
 pub(crate) fn is_open(path: &Path, how: Opened) -> bool {
     system::is_open(path, how)
+}
+
+/// Whether the process with this id has not exited.
+pub(crate) fn is_alive(pid: u32) -> bool {
+    // Its state follows its name, which may have any character.
+    let stat = std::fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
+    memchr::memrchr(b')', &stat).is_some_and(|end| stat.get(end + 2) != Some(&b'Z'))
 }
 
 /// Whether a process runs this program, so that the file cannot be opened for writing.

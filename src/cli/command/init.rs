@@ -26,6 +26,9 @@ pub(in crate::cli) fn run() -> Result<u8, Failure> {
         Failure::new(exit::FAILED, format!("cannot write {name}: {error}"), hint)
     })?;
     note!("Wrote {name}. Commands now get only the variables that it lists. Review and commit it.");
+    if init::offers_test_files(&text) {
+        note!("Turn on `test_files` there, and vitest runs only the files that an edit can reach.");
+    }
     Ok(exit::OK)
 }
 

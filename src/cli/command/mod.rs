@@ -306,7 +306,8 @@ async fn print_explanation(
     data_dir: &Path,
     question: &Question,
 ) -> Result<u8, Failure> {
-    let lines = explain::explain(host, data_dir, question).await?;
+    let mut lines = explain::explain(host, data_dir, question).await?;
+    lines.extend(explain::test_files(host, data_dir, question).await?);
     let lines = lines.iter().map(|line| format!("{}\n", one_line(line)));
     print_text(&lines.collect::<Vec<_>>().concat()).map(|()| exit::OK)
 }
@@ -379,6 +380,16 @@ fn report(
         text::parts(&outcome.parts, verbosity == Verbosity::Asked).iter().filter(|_| is_verbose)
     {
         note!("evalmesh: {}", one_line(line));
+    }
+    let files = &outcome.parts.files;
+    let mut lines = text::test_files(files, verbosity == Verbosity::Asked);
+    if !is_verbose {
+        // The runner's report does not tell replayed files from others.
+        let has_counts = question.project.test_files && files.ran + files.cached > 0;
+        lines = Vec::from_iter(lines.pop().filter(|_| has_counts));
+    }
+    for line in lines {
+        note!("evalmesh: {}", one_line(&line));
     }
     if is_verbose || is_urgent {
         note!("evalmesh: {}", one_line(&summary(outcome, record)));

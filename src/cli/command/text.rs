@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::cli::names::Names;
 use crate::cli::printable;
-use crate::commands::{Outcome, Provenance, Tally};
+use crate::commands::{AllFilesRun, FileTally, Outcome, Provenance, Tally};
 use crate::node::unix_micros;
 use crate::record::Record;
 
@@ -72,6 +72,19 @@ pub(super) fn parts(tally: &Tally, is_asked: bool) -> Vec<String> {
     let sum = (ran + cached > 0).then(|| format!("parts: {ran} ran, {cached} cached{saved}"));
     let lost = lost.iter().map(|why| format!("parts: turned off during the run: {why}"));
     declined.take(MAX_NAMED).chain(uncached.take(MAX_NAMED)).chain(lost).chain(sum).collect()
+}
+
+/// The lines about the test files of a command. The counts come last.
+pub(super) fn test_files(tally: &FileTally, is_asked: bool) -> Vec<String> {
+    let FileTally { ran, cached, saved, all_ran } = tally;
+    let is_routine = |why| matches!(why, &AllFilesRun::NotAsked | &AllFilesRun::NoProcess);
+    let reasons = all_ran.iter().filter(|why| is_asked || !is_routine(why));
+    let mut lines: Vec<_> = reasons.map(|why| format!("all test files run: {why}")).collect();
+    if ran + cached > 0 {
+        let saved = (*cached > 0).then(|| format!("; saved {}", format_duration(*saved)));
+        lines.push(format!("test files: {ran} ran, {cached} cached{}", saved.unwrap_or_default()));
+    }
+    lines
 }
 
 /// The note about the files that `--verify` has found to differ.

@@ -53,6 +53,9 @@ pub(crate) enum PartKind {
     Test,
     /// A program that the project has built, and that a build tool runs.
     Script,
+    /// The process in which a runner runs one file; see `parts/test_files`. No profile names it.
+    #[serde(skip_deserializing)]
+    TestFile,
 }
 
 /// What a compiler may be given without depending on anything that cannot be observed.
@@ -114,6 +117,18 @@ pub(crate) struct Part {
     /// What [`Reads`] keeps out of its key: the names and fingerprints of the inputs that take its
     /// place if a run turns out to depend on it.
     pub(crate) unkeyed: Vec<(&'static str, crate::id::Digest)>,
+    pub(crate) test_file: Option<TestFile>,
+}
+
+/// What a part of the kind [`PartKind::TestFile`] has in addition.
+#[derive(Debug, Default)]
+pub(crate) struct TestFile {
+    /// What messages call it.
+    pub(crate) name: String,
+    /// The program whose profiles apply to it.
+    pub(crate) runner: &'static str,
+    /// The directories of its `PATH`, if that is neither the command's nor in its key.
+    pub(crate) own_path: Vec<PathBuf>,
 }
 
 impl PartRule {
@@ -163,6 +178,7 @@ impl Part {
             |arg| rule.search_options.iter().filter_map(move |it| str::strip_prefix(arg, it));
         let dirs = argv.iter().map(String::as_str).flat_map(options);
         let searched_dirs = dirs.filter_map(|dir| cwd.join(dir).canonicalize().ok()).collect();
-        Self { rule, searched_dirs, key_in_own_project: None, unkeyed: Vec::new() }
+        let test_file = (rule.kind == PartKind::TestFile).then(TestFile::default);
+        Self { rule, searched_dirs, key_in_own_project: None, unkeyed: Vec::new(), test_file }
     }
 }

@@ -33,6 +33,8 @@ pub(crate) struct Project {
     checks: Vec<String>,
     /// For a check's command prefix, all its inputs. Used only where commands cannot be observed.
     inputs: BTreeMap<String, Vec<Glob>>,
+    /// Whether vitest gets the plugin with which its files are cached one by one.
+    pub(crate) test_files: bool,
     /// Profiles that apply beside the built-in ones.
     profile: Vec<Profile>,
 }

@@ -21,7 +21,7 @@ use super::search_path::{self, SearchPath};
 use super::streams::Streams;
 use super::variables::{self, LAYOUT, SHELL_VARIABLES, UNLISTED_VARIABLES, Variables};
 use super::way;
-use crate::commands::config::part::{Part, PartKind, PartRule};
+use crate::commands::config::part::{Part, PartKind, PartRule, TestFile};
 use crate::commands::config::patterns::{Glob, any_matches};
 use crate::commands::config::profile;
 use crate::commands::config::profile::Profile;
@@ -183,8 +183,16 @@ impl Question {
         variables.add_setting("program", &dirs.portable_name(&program));
         // Searches are fingerprinted with the `PATH` of this process.
         let path = env.iter().find(|(name, _)| name == "PATH").map(|(_, value)| value);
+        let mut own_path = Vec::new();
         if path != self.variable("PATH") {
-            variables.add_setting("given PATH", variables::fingerprint(path, &dirs).as_bytes());
+            own_path.extend(path.into_iter().flat_map(std::env::split_paths));
+            // npm adds a directory for each parent of the checkout, and most files search nothing.
+            let counts_if_searched = rule.kind == PartKind::TestFile
+                && !own_path.is_empty()
+                && own_path.iter().all(|dir| dir.is_absolute());
+            if !counts_if_searched {
+                variables.add_setting("given PATH", variables::fingerprint(path, &dirs).as_bytes());
+            }
             search_path = Arc::new(SearchPath::new(Vec::new()));
         }
         add_escaped_paths(&mut variables, &dirs);
@@ -193,13 +201,16 @@ impl Question {
             kind => {
                 // These settings may cover what the command builds, which parts depend on.
                 (project.scratch, project.ignore) = (Vec::new(), Vec::new());
-                kind == PartKind::Test
+                matches!(kind, PartKind::Test | PartKind::TestFile)
             }
         };
         // A build tool gives its own input to any one of its jobs.
         let without_input = Streams { stdin_type: 0, has_empty_stdin: false, ..streams };
         let streams = if rule.kind == PartKind::Compiler { without_input } else { streams };
         let mut part = Part::new(rule, &argv, &cwd);
+        if let Some(file) = &mut part.test_file {
+            file.own_path = own_path;
+        }
         if part.rule.kind == PartKind::Command {
             part.key_in_own_project = self.key_in_other_project(&argv, &env, &cwd, identity);
         }
@@ -279,6 +290,10 @@ impl Question {
 
     pub(crate) fn part_kind(&self) -> Option<PartKind> {
         self.part.as_ref().map(|part| part.rule.kind)
+    }
+
+    pub(crate) fn test_file(&self) -> Option<&TestFile> {
+        self.part.as_ref()?.test_file.as_ref()
     }
 
     pub(crate) fn is_compiler(&self) -> bool {
@@ -361,6 +376,11 @@ impl Question {
     /// The command line, for people.
     pub(crate) fn line(&self) -> String {
         self.argv.join(" ")
+    }
+
+    /// What a message about a part calls it.
+    pub(crate) fn label(&self) -> String {
+        self.test_file().map_or_else(|| self.line(), |file| file.name.clone())
     }
 
     /// What to execute, in the form that the `observe` module takes.

@@ -27,7 +27,7 @@ pub(crate) struct Streams {
 
 impl Streams {
     /// `/dev/null` and two pipes.
-    pub(super) const CAPTURED: Self = Self {
+    pub(crate) const CAPTURED: Self = Self {
         stdin_type: CHARACTER_DEVICE,
         has_empty_stdin: true,
         is_merged: false,

@@ -6,6 +6,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::cache::{Cache, Scope};
+use super::test_files::Notes;
 use super::verdict::{self, Verdict};
 use crate::client::Host;
 use crate::commands::config::patterns::any_matches;
@@ -123,6 +124,16 @@ pub(crate) async fn explain(
         reasons.insert(place, format!("its last run was not cached: {why}"));
     }
     Ok(reasons)
+}
+
+/// Says which test files of the command would run, and why those of its last run here did.
+pub(crate) async fn test_files(
+    host: &Host,
+    data_dir: &Path,
+    question: &Question,
+) -> Result<Vec<String>, EvalError> {
+    let history = History::open(data_dir, &question.dirs.workspace);
+    Notes::read(&history, question).explain(host, question).await
 }
 
 /// What would keep these variables out of the key, if anything does.

@@ -6,5 +6,6 @@ pub(crate) mod explain;
 pub(super) mod failures;
 pub(super) mod flaky;
 pub(crate) mod nested;
+pub(super) mod test_files;
 pub(super) mod turn;
 pub(super) mod verdict;

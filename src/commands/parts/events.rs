@@ -15,7 +15,7 @@ impl EventSink for Parts<'_, '_> {
         let parent = process.parent.and_then(|number| self.processes.get(number));
         let mut known = parent.cloned().unwrap_or_default();
         known.parts.retain_mut(|(part, number)| {
-            let process = Process { parent: Some(*number), program: process.program.clone() };
+            let process = Process { parent: Some(*number), ..process.clone() };
             self.running.get_mut(part).map(|part| *number = part.announce(process)).is_some()
         });
         known.rule = None;
@@ -27,17 +27,17 @@ impl EventSink for Parts<'_, '_> {
         }
         self.whole.set_current_process(process.parent.unwrap_or(usize::MAX));
         let launchers = self.whole.profiles();
-        let program = process.program.clone();
-        self.whole.on_process(process);
+        self.whole.on_process(process.clone());
         self.current = self.processes.len();
-        if let Some(program) = program
+        if let Some(program) = &process.program
             && !std::mem::take(&mut known.is_stand_in)
             && !known.is_in_leaf
         {
-            self.choose_rule(&mut known, &program, &launchers);
+            self.choose_rule(&mut known, program, &launchers);
         }
         known.is_in_leaf |= self.whole.profiles().iter().any(|profile| profile.compiles);
         self.processes.push(known);
+        self.place_in_suite(&process);
     }
 
     fn set_current_process(&mut self, number: usize) {
@@ -46,10 +46,16 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn is_tracking(&self) -> bool {
-        self.whole.is_tracking() || !self.running.is_empty() || !self.lookups.is_empty()
+        self.whole.is_tracking()
+            || !self.running.is_empty()
+            || !self.lookups.is_empty()
+            || self.files.is_active()
     }
 
     fn on_access(&mut self, path: &Path, how: Access) {
+        if self.is_of_plugin(path) {
+            return self.serve_plugin(path);
+        }
         if path.as_os_str() == LOCAL_MARKER
             && let Some(known) = self.processes.get_mut(self.current)
         {
@@ -60,7 +66,11 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn on_change(&mut self, path: &Path, how: Change<'_>) {
+        if self.is_of_plugin(path) {
+            return;
+        }
         self.changes += 1;
+        self.add_change_in_suite(path, how);
         self.check_conflict(path);
         if let Change::Rename { to } = how {
             self.check_conflict(to);
@@ -101,22 +111,25 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn on_contact(&mut self, other: Option<usize>) {
-        let ends = [Some(self.current), other].map(|it| self.processes.get(it?));
-        for (id, part) in &mut self.running {
-            if belongs_to(ends[0], *id) != belongs_to(ends[1], *id) {
-                part.with(|watcher| watcher.mark_unrecordable(Unrecordable::Contact));
-            }
-        }
+        // A runner ends each of its workers with a signal.
+        let is_routine = self.is_runner() && other.is_some();
+        self.note_contact(other, if is_routine { Some(self.current) } else { other });
+    }
+
+    fn on_socket(&mut self, owner: usize) {
+        self.note_contact(None, Some(owner));
     }
 
     fn wants_stand_in(&mut self) -> bool {
         let Some(known) = self.processes.get_mut(self.current) else { return false };
-        let is_wanted = known.rule.is_some() && self.store.lost.is_none();
+        let is_wanted = (known.rule.is_some() || self.files.expects_stand_in(known))
+            && self.store.lost.is_none();
         known.is_stand_in = is_wanted;
         is_wanted
     }
 
     fn on_no_stand_in(&mut self, why: NoStandIn) {
+        self.give_up_suite(&why);
         self.note_no_stand_in(self.current, why);
     }
 
@@ -125,8 +138,9 @@ impl EventSink for Parts<'_, '_> {
         let order = match postcard::from_bytes(message).ok()? {
             Message::Begin(begin) => self.begin(*begin, unwatched, hold)?,
             Message::Resume => self.resume(hold)?,
+            Message::End(end) if self.is_suite() => self.end_suite(&end)?,
             Message::End(end) => {
-                self.end(end, hold);
+                self.end(end, Some(hold));
                 return Some(Vec::new());
             }
         };
@@ -147,6 +161,18 @@ impl Parts<'_, '_> {
                 watcher.set_current_process(*number);
                 act(watcher);
             });
+        }
+    }
+
+    /// Keeps the parts from being cached that only one end of a contact belongs to. The current
+    /// process is one end. For test files, `other_of_files` takes the place of `other`.
+    fn note_contact(&mut self, other: Option<usize>, other_of_files: Option<usize>) {
+        let known = |number: Option<usize>| self.processes.get(number?);
+        for (id, part) in &mut self.running {
+            let other = if part.question().test_file().is_some() { other_of_files } else { other };
+            if belongs_to(known(Some(self.current)), *id) != belongs_to(known(other), *id) {
+                part.with(|watcher| watcher.mark_unrecordable(Unrecordable::Contact));
+            }
         }
     }
 

@@ -17,7 +17,6 @@ use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::Manifest;
 use crate::id::ContentId;
 use crate::memo::refuted::UsedPart;
-use crate::observe::Hold;
 
 #[derive(Clone)]
 pub(super) struct Lookup {
@@ -47,6 +46,19 @@ pub(super) struct Hit {
     pub(super) part: Option<UsedPart>,
 }
 
+/// A lookup that has ended.
+pub(super) enum Settled {
+    Hit(Box<Candidate>),
+    Miss(Arc<Question>, Box<Before>),
+}
+
+/// A hit that is yet to be replayed.
+pub(super) struct Candidate {
+    pub(super) lookup: Lookup,
+    pub(super) changes_before: u64,
+    pub(super) hit: Hit,
+}
+
 pub(super) struct Miss {
     pub(super) declined: Option<Unreplayable>,
     pub(super) downloads: Downloads,
@@ -55,8 +67,8 @@ pub(super) struct Miss {
 }
 
 impl Lookup {
-    /// The stand-in goes on once the result is there.
-    pub(super) fn spawn(self, host: Host, changes_before: u64, stand_in: Hold) -> Pending {
+    /// `waiter` is dropped once the result is there, which lets a stand-in or a plugin go on.
+    pub(super) fn spawn(self, host: Host, changes_before: u64, waiter: Box<dyn Send>) -> Pending {
         let (mut sender, found) = oneshot::channel();
         let lookup = self.clone();
         let attempt = async move || {
@@ -65,7 +77,7 @@ impl Lookup {
                 () = sender.closed() => {}
                 found = Box::pin(self.find(&host)) => drop(sender.send(found)),
             }
-            drop(stand_in);
+            drop(waiter);
         };
         tokio::task::spawn_blocking(move || Handle::current().block_on(attempt()));
         Pending { lookup, changes_before, found }

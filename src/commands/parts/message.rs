@@ -73,4 +73,8 @@ pub(super) enum Order {
     Print(Chunks),
     /// Some of its files are restored, but not all.
     Fail(String),
+    /// It is a test runner. Run it with these options before its own, and report its end.
+    RunSuite(Vec<OsString>),
+    /// The reply to the end of a test runner: print this, and run it once more.
+    RunAgain(String),
 }

@@ -1,6 +1,6 @@
 //! *Parts*: programs within a command that are cached on their own, so that after an edit only what
 //! the edit touched runs again. They are nested `evalmesh run`s, and the compilers, tests and build
-//! scripts that profiles name.
+//! scripts that profiles name, and `test_files`.
 //!
 //! A part's process is a [stand-in](stand_in()), which asks the observer what to do. On a miss it
 //! runs the program, whose events go to a watcher of the part's own, and to those of the command
@@ -18,6 +18,7 @@ mod running;
 mod shares;
 mod stand_in;
 mod store;
+mod test_files;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::os::fd::RawFd;
@@ -27,7 +28,7 @@ use std::time::Duration;
 
 use tracing::debug;
 
-use self::lookup::{Found, Hit, Lookup, Pending};
+use self::lookup::{Candidate, Found, Hit, Lookup, Pending, Settled};
 pub(crate) use self::message::Terms;
 use self::message::{Begin, End, Order};
 use self::running::Running;
@@ -35,6 +36,8 @@ use self::shares::Shares;
 pub(crate) use self::stand_in::stand_in;
 pub(crate) use self::store::PartCache;
 use self::store::{Ending, Failure, Store};
+pub(crate) use self::test_files::FileTally;
+use self::test_files::{Member, TestFiles};
 use super::config::part::{PartKind, PartRule};
 use super::key::question::Question;
 use super::lookup::cache::{Before, Used};
@@ -73,12 +76,20 @@ pub(crate) struct Tally {
     pub(crate) differing_files: BTreeSet<PathBuf>,
     /// Why there were no parts from some moment on.
     pub(crate) lost: Option<Unrecordable>,
+    /// The counts above leave the test files out.
+    pub(crate) files: FileTally,
     /// Their answers.
     pub(super) used: Vec<UsedPart>,
     pub(super) has_flaky: bool,
 }
 
 impl Tally {
+    /// What all cached parts have saved. `None` if there are none.
+    pub(super) fn saved_in_all(&self) -> Option<Duration> {
+        let of_files = (self.files.cached > 0).then_some(self.files.saved);
+        self.saved.into_iter().chain(of_files).reduce(|one, other| one + other)
+    }
+
     /// Whether the files of a part could not be restored. Failures then refute nothing.
     pub(super) fn was_unwritable(&self) -> bool {
         self.declined.iter().any(|(_, why)| matches!(why, Unreplayable::Unwritable(_)))
@@ -109,6 +120,7 @@ pub(super) struct Parts<'a, 'w> {
     shares: Shares,
     /// The checks that have begun. One that is repeated within a command is meant to run again.
     checks: HashSet<(Digest, Digest)>,
+    files: TestFiles,
     tally: Tally,
 }
 
@@ -127,6 +139,10 @@ struct Known<'a> {
     has_other_terms: bool,
     /// How many forks lie between it and the command of the innermost run, if that is known.
     forks: Option<i32>,
+    /// The hashes of its command line, and of those of the processes above it.
+    line: Option<Digest>,
+    callers: Option<Digest>,
+    member: Option<Member>,
 }
 
 impl Known<'_> {
@@ -162,6 +178,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             changes: 0,
             shares: Shares::new(now()),
             checks: HashSet::new(),
+            files: TestFiles::default(),
             tally: Tally::default(),
         }
     }
@@ -174,6 +191,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         }
         self.store.collect(|_| true);
         self.note_missing_stand_ins();
+        self.tally.files = self.finish_test_files();
         self.history.save_cheap_parts(&self.cheap);
         let Store { used, flaky, mut uncached, differing_files, lost, .. } = self.store;
         // Only the first few are shown.
@@ -205,6 +223,12 @@ impl<'a, 'w> Parts<'a, 'w> {
         if self.store.lost.is_some() {
             return None;
         }
+        if self.is_suite() {
+            return self.begin_suite(&begin);
+        }
+        if self.is_file_of_node() {
+            return self.begin_file_of_node(begin, unwatched, hold);
+        }
         if let Some(reason) = choice::objection(&rule, &begin, unwatched) {
             self.store.decline(begin.argv.join(" "), Unrecordable::NoPart(reason));
             return None;
@@ -215,72 +239,107 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.question.of_part(rule, (program, argv), env, cwd, streams, identity);
         question.variables.add_descriptors(&descriptors);
         question.is_fresh |= terms.is_fresh;
-        let question = Arc::new(question);
+        let lookup = self.lookup_of(Arc::new(question), terms.is_fresh || terms.has_own_lookup);
+        Some(self.look_up(lookup, hold))
+    }
+
+    /// The first lookup of a part of the current process.
+    fn lookup_of(&mut self, question: Arc<Question>, must_run: bool) -> Lookup {
         let is_repeated =
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));
-        let must_run = terms.is_fresh
-            || terms.has_own_lookup
+        let must_run = must_run
             || is_repeated
             || self.is_within_refuted()
             || self.store.cache.is_fresh
             || self.whole.always_runs()
             || with_probability(self.store.cache.verified_percent);
-
-        Some(
-            self.look_up(Lookup { question, must_run, started: now(), rejected: Vec::new() }, hold),
-        )
+        Lookup { question, must_run, started: now(), rejected: Vec::new() }
     }
 
     fn look_up(&mut self, lookup: Lookup, hold: Hold) -> Order {
-        let pending = lookup.spawn(self.store.cache.host.clone(), self.changes, hold);
+        let pending = lookup.spawn(self.store.cache.host.clone(), self.changes, Box::new(hold));
         self.lookups.insert(self.current, pending);
         Order::Wait
     }
 
     /// Acts on the result of the current process's lookup.
     fn resume(&mut self, hold: Hold) -> Option<Order> {
-        let Pending { mut lookup, changes_before, found } = self.lookups.remove(&self.current)?;
-        let question = Arc::clone(&lookup.question);
-        let host = self.store.cache.host.clone();
-        let Hit { used, manifest, part } = match found.blocking_recv().ok()? {
-            Ok(Found::Hit(hit)) => *hit,
-            Ok(Found::Miss(miss)) => {
-                debug!(part = %host.redact(&question.line()), must_run = lookup.must_run, "runs");
-                self.tally.declined.extend(miss.declined.map(|why| (question.line(), why)));
-                self.store.downloads.merge(miss.downloads);
-                self.store.flaky += usize::from(miss.is_flaky);
-                self.start(&question, miss.before);
-                return Some(Order::Run);
+        let pending = self.lookups.remove(&self.current)?;
+        Some(match self.settle(pending)? {
+            Settled::Hit(candidate) => {
+                self.accept(*candidate).unwrap_or_else(|again| self.look_up(again, hold))
             }
+            Settled::Miss(question, before) => {
+                self.start(&question, *before);
+                Order::Run
+            }
+        })
+    }
+
+    /// Takes the result of a lookup. `None` if the node has failed.
+    fn settle(&mut self, pending: Pending) -> Option<Settled> {
+        let Pending { lookup, changes_before, found } = pending;
+        let miss = match found.blocking_recv().ok()? {
+            Ok(Found::Hit(hit)) => {
+                return Some(Settled::Hit(Box::new(Candidate {
+                    lookup,
+                    changes_before,
+                    hit: *hit,
+                })));
+            }
+            Ok(Found::Miss(miss)) => *miss,
             Err(why) => {
                 self.store.lose(why);
                 return None;
             }
         };
+        let Lookup { question, must_run, .. } = lookup;
+        debug!(part = %self.store.cache.host.redact(&question.label()), must_run, "runs");
+        if let Some(file) = question.test_file() {
+            let forced =
+                must_run.then(|| "a real run was asked for, or it was repeated".to_owned());
+            let why = miss.declined.as_ref().map(ToString::to_string).or(forced);
+            self.files.explain_run(&file.name, why);
+        }
+        self.tally.declined.extend(miss.declined.map(|why| (question.label(), why)));
+        self.store.downloads.merge(miss.downloads);
+        self.store.flaky += usize::from(miss.is_flaky);
+        Some(Settled::Miss(question, Box::new(miss.before)))
+    }
 
+    /// Replays a hit. If that is not possible, returns the lookup that goes on without it.
+    fn accept(&mut self, candidate: Candidate) -> Result<Order, Lookup> {
+        let Candidate { mut lookup, changes_before, hit: Hit { used, manifest, part } } = candidate;
+        let question = Arc::clone(&lookup.question);
         let mut is_outdated = false;
         if self.changes != changes_before {
             self.each_watcher(|watcher| is_outdated |= watcher.has_outdated(&used.inputs));
         }
-        if is_outdated {
-            lookup.must_run = true;
-            lookup.rejected.push((used.id, Unreplayable::ChangedMeanwhile));
-            return Some(self.look_up(lookup, hold));
-        }
-        match self.replay(&question, &used, &manifest) {
-            Ok(order) => {
-                debug!(part = %host.redact(&question.line()), id = %used.id, "replayed");
-                self.store.used.extend(part.into_iter().chain(manifest.parts));
-                self.tally.cached += 1;
-                let saved = manifest.cost.as_found.saturating_sub(lookup.started.elapsed());
-                *self.tally.saved.get_or_insert_default() += saved;
-                Some(order)
-            }
+        lookup.must_run |= is_outdated;
+        let replayed = if is_outdated {
+            Err(Unreplayable::ChangedMeanwhile)
+        } else {
+            self.replay(&question, &used, &manifest)
+        };
+        let order = match replayed {
+            Ok(order) => order,
             Err(reason) => {
                 lookup.rejected.push((used.id, reason));
-                Some(self.look_up(lookup, hold))
+                return Err(lookup);
             }
+        };
+        debug!(part = %self.store.cache.host.redact(&question.label()), id = %used.id, "replayed");
+        let saved = manifest.cost.as_found.saturating_sub(lookup.started.elapsed());
+        if let Some(file) = question.test_file() {
+            self.files.note_hit(&file.name, part.as_ref().and_then(|it| it.answer), saved);
+            self.add_inputs_of_file(&used.inputs, true);
+            self.leave_suite();
+        } else {
+            self.tally.cached += 1;
+            *self.tally.saved.get_or_insert_default() += saved;
         }
+        self.store.used.extend(part.into_iter().chain(manifest.parts));
+        Ok(order)
     }
 
     /// Whether the current process belongs to a part that was refuted. A replay might hide why.
@@ -304,6 +363,10 @@ impl<'a, 'w> Parts<'a, 'w> {
         known.parts.push((self.current, 0));
         if !question.is_implicit() {
             known.forks = Some(-FORKS_OF_STAND_IN);
+        }
+        if question.test_file().is_some() {
+            // Its answer would not name their answers.
+            return known.bar_parts();
         }
         if let Some(key) = question.part.as_ref().and_then(|part| part.key_in_own_project) {
             self.on_access(&nested::marker(key), Access::Read);
@@ -331,7 +394,10 @@ impl<'a, 'w> Parts<'a, 'w> {
         });
         let staged = Manifest::stage(&used.reply, &plan, question).map_err(unwritable)?;
         let order = match staged.apply(&mut |path, change| self.on_change(path, change)) {
-            Ok(()) => Order::Print(manifest.finish(&used.reply, question).chunks(&question.dirs)),
+            Ok(()) => {
+                let output = manifest.finish(&used.reply, question).chunks(&question.dirs);
+                Order::Print(test_files::replayed_output(question, output))
+            }
             Err(error) if kind == PartKind::Compiler => return Err(unwritable(error)),
             Err(error) => {
                 self.whole.on_untracked(Untracked::OutputFailed);
@@ -352,7 +418,8 @@ impl<'a, 'w> Parts<'a, 'w> {
     }
 
     /// Records the part of the current process, if it can be replayed.
-    fn end(&mut self, end: End, hold: Hold) {
+    fn end(&mut self, mut end: End, hold: Option<Hold>) {
+        self.make_portable(&mut end);
         let Some(mut running) = self.running.remove(&self.current) else { return };
         let share = self.shares.end(self.current, now());
         // The observer does not follow signals to a stand-in.
@@ -361,13 +428,17 @@ impl<'a, 'w> Parts<'a, 'w> {
         }
         let question = Arc::clone(running.question());
         if end.code != Some(0) && self.tally.was_unwritable() {
-            return self.store.decline(question.line(), Unrecordable::Unwritable);
+            return self.store.decline(question.label(), Unrecordable::Unwritable);
+        }
+        let is_test_file = question.test_file().is_some();
+        if is_test_file {
+            self.leave_suite();
         }
         // A failed check is noted, so that a later success is known to be luck. Other failures
-        // only end passes.
-        let is_unwanted = end.code != Some(0) && !question.is_check;
+        // only end passes. A test file may have failed for what its runner could not serve.
+        let is_unwanted = end.code != Some(0) && (!question.is_check || is_test_file);
         if is_unwanted && question.is_compiler() && running.before.is_new() {
-            return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::Failed));
+            return self.store.decline(question.label(), Unrecordable::NoPart(NoPart::Failed));
         }
         if let Some((rule, line)) = self.processes[self.current].rule
             && rule.kind != PartKind::Compiler
@@ -376,7 +447,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             && running.took() < MIN_DURATION
         {
             self.cheap.add(line);
-            return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::TooQuick));
+            return self.store.decline(question.label(), Unrecordable::NoPart(NoPart::TooQuick));
         }
         let End { code, has_crashed, .. } = end;
         let inner = self.parts_within(&running);
@@ -394,12 +465,15 @@ impl<'a, 'w> Parts<'a, 'w> {
                 let kind = question.part_kind().unwrap_or_default();
                 let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());
                 self.each_watcher(|watcher| watcher.adopt_conditions(kind, inputs()));
+                if is_test_file {
+                    self.add_inputs_of_file(&answer.inputs, false);
+                }
                 let ending = Ending::Answered(Box::new(Answer { unfit, ..answer }));
                 return self.store.record(question, running.before, ending, outer, hold);
             }
             Err(reason) => (reason, None),
         };
-        self.store.decline(question.line(), reason.clone());
+        self.store.decline(question.label(), reason.clone());
         let ending = match read {
             Some(read) if code == Some(0) => Ending::Passed(read),
             // A signal counts too, since a script may have ended a test that hung.

@@ -65,7 +65,7 @@ impl Running {
             before,
             began,
         };
-        running.announce(Process { parent: None, program: None });
+        running.announce(Process { parent: None, program: None, pid: 0 });
         running
     }
 
@@ -106,7 +106,10 @@ impl Running {
             for (channel, bytes) in end.output.ok_or(Unrecordable::TooMuchOutput)? {
                 watcher.on_output(channel, &bytes);
             }
-            watcher.objection(code == 0).map_or(Ok(()), Err)?;
+            watcher
+                .objection(code == 0)
+                .or_else(|| watcher.objection_to_changes())
+                .map_or(Ok(()), Err)?;
             if end.left_running {
                 return Err(Unrecordable::LeftRunning);
             }

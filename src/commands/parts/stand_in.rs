@@ -43,7 +43,9 @@ pub(crate) fn stand_in(
     loop {
         match postcard::from_bytes(&ask(&command, &message)?).ok()? {
             Order::Wait => message = Message::Resume,
-            Order::Run => return run(&command),
+            Order::Run => return run(&command, Some(Vec::new())).map(|(status, _)| status),
+            Order::RunSuite(options) => return run_suite(command, &options),
+            Order::RunAgain(_) => return None,
             Order::Print(chunks) => return Some(print(&chunks)),
             Order::Fail(reason) => {
                 return Some(Err(io::Error::other(format!("cannot write its files: {reason}"))));
@@ -56,16 +58,29 @@ fn ask(command: &Command, message: &Message) -> Option<Vec<u8>> {
     observe::ask_observer(command, postcard::to_stdvec(message).ok()?)
 }
 
-fn run(command: &Command) -> Option<io::Result<ExitStatus>> {
-    let mut recorder = Recorder { end: End::default(), len: 0 };
-    recorder.end.output = Some(Vec::new());
+/// Runs a test runner, and once more if the observer asks for that.
+fn run_suite(mut command: Command, options: &[OsString]) -> Option<io::Result<ExitStatus>> {
+    command.args.splice(1..1, options.iter().cloned());
+    let (status, order) = run(&command, None)?;
+    let Some(Order::RunAgain(note)) = order else { return Some(status) };
+    let _ = observe::write_output(Channel::Stderr, format!("evalmesh: {note}\n").as_bytes());
+    run(&command, None).map(|(status, _)| status)
+}
+
+/// Runs the program, and keeps its output unless `output` is `None`. Also returns the observer's
+/// reply to its end.
+fn run(
+    command: &Command,
+    output: Option<Chunks>,
+) -> Option<(io::Result<ExitStatus>, Option<Order>)> {
+    let mut recorder = Recorder { end: End { output, ..End::default() }, len: 0 };
     let ended = match observe::stand_in_for(command, &mut recorder) {
         Ok(ended) => ended,
         // Only errors of the system come before the program has started.
-        Err(error) => return error.raw_os_error().is_none().then_some(Err(error)),
+        Err(error) => return error.raw_os_error().is_none().then_some((Err(error), None)),
     };
     let crash = crate::commands::crash_status(ended.status);
-    ask(
+    let reply = ask(
         command,
         &Message::End(End {
             code: ended.status.code().or(crash),
@@ -74,13 +89,14 @@ fn run(command: &Command) -> Option<io::Result<ExitStatus>> {
             ..recorder.end
         }),
     );
-    Some(match ended.output_error {
+    let status = match ended.output_error {
         // The program wrote to a pipe of ours, and could not see the error.
         Some(error) if ended.status.success() && error != io::ErrorKind::BrokenPipe => {
             Err(cannot_print(&error.into()))
         }
         _ => Ok(ended.status),
-    })
+    };
+    Some((status, reply.and_then(|reply| postcard::from_bytes(&reply).ok())))
 }
 
 fn print(chunks: &Chunks) -> io::Result<ExitStatus> {

@@ -19,6 +19,7 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
 use crate::error::EvalError;
 use crate::memo::refuted::UsedPart;
+use crate::node::trust::PartAnswer;
 use crate::observe::Hold;
 
 /// After a call that takes longer, the rest of the command has no parts.
@@ -79,6 +80,8 @@ pub(super) struct Store {
     pending: Vec<Commit>,
     /// The parts that were replayed or committed.
     pub(super) used: Vec<UsedPart>,
+    /// The answers that test files have recorded, by their names.
+    pub(super) answers_of_files: Vec<(String, PartAnswer)>,
     /// How often a part was found to be flaky.
     pub(super) flaky: usize,
     /// The command lines of the parts that were not recorded, with the reasons.
@@ -98,6 +101,7 @@ impl Store {
             lost: None,
             pending: Vec::new(),
             used,
+            answers_of_files: Vec::new(),
             flaky: 0,
             uncached,
             differing_files: BTreeSet::new(),
@@ -123,7 +127,7 @@ impl Store {
         before: Before,
         ending: Ending,
         outer: Vec<usize>,
-        stand_in: Hold,
+        stand_in: Option<Hold>,
     ) {
         // A failure is signed even on a full disk.
         if self.lost.is_some() && matches!(ending, Ending::Answered(_)) {
@@ -134,7 +138,7 @@ impl Store {
             && question.is_implicit()
             && outer.is_empty()
             && self.pending.len() < MAX_PENDING;
-        let stand_in = (!may_exit).then_some(stand_in);
+        let stand_in = stand_in.filter(|_| !may_exit);
 
         let (sender, result) = oneshot::channel();
         self.pending.push(Commit { question: Arc::clone(&question), outer, result });
@@ -161,6 +165,8 @@ impl Store {
                 result.blocking_recv().unwrap_or_else(|_| Err(Unrecordable::silent_node()));
             let Committed { not_kept, is_flaky, part, differing_files } = result
                 .unwrap_or_else(|why| Committed { not_kept: Some(why), ..Committed::default() });
+            let answer = question.test_file().and(part.as_ref()).and_then(|it| it.answer);
+            self.answers_of_files.extend(answer.map(|it| (question.label(), it)));
             self.used.extend(part);
             self.differing_files.extend(differing_files);
             self.flaky += usize::from(is_flaky);
@@ -168,7 +174,7 @@ impl Store {
             if matches!(reason, Unrecordable::Node(_)) {
                 self.lose(reason.clone());
             }
-            self.decline(question.line(), reason);
+            self.decline(question.label(), reason);
         }
     }
 }

@@ -10,7 +10,7 @@ pub(crate) enum NoPart {
     Never(String),
     #[error("another program runs its runner, and may set time limits or retry")]
     ForeignRunner,
-    #[error("it is within a nested run that has terms of its own")]
+    #[error("it is within a test file, or a nested run that has terms of its own")]
     OtherTerms,
     #[error("its standard input is a pipe or a file")]
     Stdin,
@@ -30,6 +30,19 @@ pub(crate) enum NoPart {
     NestedBuild,
     #[error("code of the project has run in it, and its arguments do not name all its files")]
     OwnFiles,
+    /// With the portable name of the path.
+    #[error("it changes {0}")]
+    Writes(String),
+    #[error("its output is binary, or in a format that evalmesh does not know")]
+    UnknownOutput,
+    #[error("vitest compiles its modules differently each time")]
+    UnsteadyModules,
+    #[error("a test attaches a file")]
+    Attachment,
+    #[error("a test passed only when it was tried again")]
+    Retried,
+    #[error("its tests are shuffled")]
+    Shuffled,
     #[error("it failed")]
     Failed,
     #[error("it ends sooner than a lookup would")]

@@ -105,7 +105,10 @@ impl Answer {
             let target = if let Entry::Symlink(target) = &change.entry { &target[..] } else { &[] };
             names.extend([&change.name, &b"\0"[..], target, b"\0"].concat());
         }
-        let mentions = mentions::find(question, &observed, &printed, &[&data, &names])?;
+        // V8 serializes a text as UTF-16 if it has one character beyond Latin-1.
+        let of_v8 = question.test_file().map(|_| &printed.streams[0]).into_iter().flatten();
+        let narrow: Vec<u8> = of_v8.copied().filter(|byte| *byte != 0).collect();
+        let mentions = mentions::find(question, &observed, &printed, &[&data, &names, &narrow])?;
         let times = files::sources_of_times(&changes, &observed, dirs);
         let mut inputs = with_relative_aliases(observed.inputs, question);
         inputs.extend(mentions.inputs);

@@ -102,8 +102,11 @@ pub(crate) fn find(
             found.extend(named_by_libraries(part, observed, dirs));
         }
         // All that a search could find counts anyway.
-        Some(_) if question.is_implicit() && question.cwd.starts_with(&dirs.workspace) => {}
+        Some(part)
+            if matches!(part.rule.kind, PartKind::Test | PartKind::Script)
+                && question.cwd.starts_with(&dirs.workspace) => {}
         _ => {
+            names.add_variables(&observed.served_code);
             found.extend(names.add_read_files(observed, &printed_locations));
             found.extend(named_outside(&observed.read_outside, dirs));
             if question.part.is_some() {
@@ -138,7 +141,7 @@ pub(crate) fn find(
 fn is_message(question: &Question, printed: &Printed) -> bool {
     let is_of_tool = match question.part_kind() {
         Some(PartKind::Compiler) => true,
-        Some(PartKind::Test | PartKind::Script) => false,
+        Some(PartKind::Test | PartKind::Script | PartKind::TestFile) => false,
         Some(PartKind::Command) | None => {
             let profiles = question.project.profiles().of_line(&question.argv);
             question.is_check || profiles.iter().any(|(it, _)| it.build.is_some())

@@ -78,6 +78,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) read_outside: Vec<PathBuf>,
     /// The texts that it read from files which it then changed or removed.
     pub(in crate::commands) former_texts: FormerTexts,
+    /// The code and the settings that a test file has got from its runner.
+    pub(in crate::commands) served_code: Vec<u8>,
     /// The files of which only the type counts, unless the project's code names them or has one of
     /// the `measuring_words`.
     pub(in crate::commands) probed: Vec<PathBuf>,
@@ -193,6 +195,7 @@ impl Watcher<'_> {
             makefiles: self.makefiles(),
             read_outside,
             former_texts: std::mem::take(&mut self.former_texts),
+            served_code: std::mem::take(&mut self.served_code),
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),

@@ -48,6 +48,7 @@ impl Watcher<'_> {
         if let Some(name) = self.question.search_path.note(path, &mut self.searches) {
             self.processes.add_use(|| Use::Program(name.into()));
         }
+        self.note_search_on_own_path(path, access);
         let follows_last_symlink =
             !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
         let resolved = self.resolve(path, follows_last_symlink)?;

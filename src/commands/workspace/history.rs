@@ -199,6 +199,15 @@ impl History {
         }
     }
 
+    /// See `lookup::test_files`.
+    pub(crate) fn test_files<T: DeserializeOwned + Default>(&self) -> T {
+        self.read("test files 1")
+    }
+
+    pub(crate) fn save_test_files(&self, notes: &impl Serialize) {
+        let _ = self.write("test files 1", notes);
+    }
+
     pub(crate) fn clues(&self) -> Clues {
         self.of_machine().read("clues 1")
     }

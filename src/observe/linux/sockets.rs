@@ -4,7 +4,7 @@
 //! The observer, which intercepts the command's system calls, calls this module for those that use
 //! a socket.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::c_int;
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -67,7 +67,8 @@ impl Address {
 #[derive(Default)]
 pub(super) struct Sockets {
     /// The inode numbers of sockets that the command uses, to recognise them in `/proc/net`.
-    own_inodes: BTreeSet<u64>,
+    /// Each has the thread that used it first.
+    own_inodes: BTreeMap<u64, u32>,
     /// The paths and abstract names of the Unix sockets that the command has bound.
     bound: BTreeSet<Vec<u8>>,
     /// Local TCP ports that had no listener when the command connected. Tests often poll until
@@ -89,7 +90,7 @@ impl Sockets {
         if let Some(inode) = inode_of(pid, fd)
             && self.own_inodes.len() < MAX_SOCKETS
         {
-            self.own_inodes.insert(inode);
+            self.own_inodes.entry(inode).or_insert(pid);
         }
     }
 
@@ -113,7 +114,7 @@ impl Sockets {
 
     /// Whether a process outside the command has the port that socket `fd` is about to bind.
     pub(super) fn is_port_of_others(&self, pid: u32, fd: c_int, port: u16) -> bool {
-        listeners(port, is_udp(pid, fd)).iter().any(|inode| !self.own_inodes.contains(inode))
+        listeners(port, is_udp(pid, fd)).iter().any(|inode| !self.own_inodes.contains_key(inode))
     }
 
     pub(super) fn mark_as_server(&mut self) {
@@ -126,24 +127,23 @@ impl Sockets {
         self.is_server && !self.has_own_client
     }
 
-    /// Whether socket `fd` can reach only the command's own processes at this address. That
-    /// includes a local port without a listener, which is remembered for
+    /// The threads of the command that socket `fd` can reach at this address. `None` if it can
+    /// reach others. A local port without a listener is remembered for
     /// [`Self::has_refused_connections`].
-    pub(super) fn is_internal_peer(
+    pub(super) fn internal_peers(
         &mut self,
         pid: u32,
         fd: c_int,
         address: IpAddr,
         port: u16,
-    ) -> bool {
+    ) -> Option<Vec<u32>> {
         if !address.is_loopback() && !address.is_unspecified() {
-            return false;
+            return None;
         }
         let is_udp = is_udp(pid, fd);
         let listeners = listeners(port, is_udp);
-        if listeners.iter().any(|inode| !self.own_inodes.contains(inode)) {
-            return false;
-        }
+        let owners = listeners.iter().map(|inode| self.own_inodes.get(inode).copied());
+        let owners = owners.collect::<Option<Vec<_>>>()?;
         if !listeners.is_empty() {
             self.has_own_client = true;
             self.refused_ports.remove(&port);
@@ -152,7 +152,7 @@ impl Sockets {
             // nothing.
             self.refused_ports.insert(port);
         }
-        true
+        Some(owners)
     }
 
     /// Whether the command connected to a closed port and never reached its own server there later.

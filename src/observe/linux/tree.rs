@@ -177,7 +177,7 @@ impl ProcessTree {
         };
         for (pid, started) in unknown.into_iter().rev() {
             let parent_number = parent.and_then(|parent| self.current_number(parent, None, sink));
-            sink.on_process(Process { parent: parent_number, program: None });
+            sink.on_process(Process { parent: parent_number, program: None, pid });
             let inherited = parent.and_then(|parent| self.members.get(&parent));
             let handlers = inherited.map(|parent| parent.handlers.inherited()).unwrap_or_default();
             let (number, role) = (self.announced, Role::Ordinary);
@@ -202,7 +202,7 @@ impl ProcessTree {
             // The `exec` has failed if its thread is back. Otherwise it may be under way.
             member.exec.take_if(|exec| caller == Some(exec.thread));
         } else if let Some(program) = read_program(pid, exec.path.clone()) {
-            sink.on_process(Process { parent: Some(member.number), program: Some(program) });
+            sink.on_process(Process { parent: Some(member.number), program: Some(program), pid });
             if exec.has_loader && caller == Some(pid) && sink.wants_stand_in() {
                 let program = read_program(pid, exec.path.clone());
                 member.role = program.map(|it| Role::Wanted(Box::new(it))).unwrap_or_default();

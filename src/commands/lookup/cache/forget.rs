@@ -17,6 +17,7 @@ use crate::memo::entry;
 use crate::memo::refuted::UsedPart;
 use crate::node::control::calls;
 use crate::node::forget::CallResults;
+use crate::node::trust::PartAnswer;
 use crate::node::{Forget, Selection};
 use crate::record::Trace;
 use crate::request::{Accept, Terms};
@@ -47,15 +48,7 @@ impl Cache<'_> {
         of_anybody.begin().await?;
         of_anybody.find_all_states().await?;
         parts.extend(of_anybody.parts(call, &digests).await?);
-        let of_parts: BTreeMap<_, _> =
-            parts.iter().filter_map(|part| part.answer).map(|it| (it.id, it)).collect();
-        let mut answers = Vec::new();
-        for part in of_parts.into_values() {
-            // A hit of the whole has not fetched it. Its holder may be away.
-            self.host.fetch_record(part.id).await?;
-            answers.extend(self.host.forget(Forget::Answer(part.id)).await?);
-            self.cut_off(part.call, [part.inputs].into()).await?;
-        }
+        let mut answers = self.retract_parts(parts.iter().filter_map(|part| part.answer)).await?;
         answers.extend(self.retract(self.states.iter().copied()).await?);
         answers.extend(self.cut_off(call, digests).await?);
 
@@ -65,6 +58,21 @@ impl Cache<'_> {
             return Ok(Forgotten::Refutation { is_cleared: !self.is_flaky() });
         }
         Ok(Forgotten::Answers(answers))
+    }
+
+    /// Returns the ids of the answers that it has retracted.
+    pub(crate) async fn retract_parts(
+        &self,
+        parts: impl Iterator<Item = PartAnswer>,
+    ) -> Result<Vec<ContentId>, EvalError> {
+        let mut answers = Vec::new();
+        for part in parts.map(|it| (it.id, it)).collect::<BTreeMap<_, _>>().into_values() {
+            // A hit of the whole has not fetched it. Its holder may be away.
+            self.host.fetch_record(part.id).await?;
+            answers.extend(self.host.forget(Forget::Answer(part.id)).await?);
+            self.cut_off(part.call, [part.inputs].into()).await?;
+        }
+        Ok(answers)
     }
 
     /// Ends the passes that no key leads to, as a failure would: those with declared inputs or of a

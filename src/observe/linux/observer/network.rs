@@ -45,7 +45,7 @@ impl Observer {
             Socket::Bind => self.report_bind(notification, sink),
             Socket::Accept => {
                 self.sockets.mark_as_server();
-                sink.on_contact(None);
+                self.report_owner(notification.pid, sink);
             }
             Socket::Connect => self.check_peer(notification, args[1], args[2], sink),
             Socket::SendTo => self.check_peer(notification, args[4], args[5], sink),
@@ -95,9 +95,15 @@ impl Observer {
             Some(Address::Internet(ip, port)) => {
                 // Register the sending socket too: its peer may respond to it.
                 self.sockets.add(pid, fd);
-                sink.on_contact(None);
-                if !self.sockets.is_internal_peer(pid, fd, ip, port) {
-                    sink.on_untracked(Untracked::Network);
+                match self.sockets.internal_peers(pid, fd, ip, port).as_deref() {
+                    None => {
+                        sink.on_contact(None);
+                        sink.on_untracked(Untracked::Network);
+                    }
+                    // `getaddrinfo` connects to port 0 to rank addresses.
+                    Some([]) if port == 0 => self.report_owner(pid, sink),
+                    Some([]) => sink.on_contact(None),
+                    Some(owners) => owners.iter().for_each(|it| self.report_owner(*it, sink)),
                 }
             }
             Some(Address::Path(path)) => {
@@ -127,8 +133,10 @@ impl Observer {
         self.sockets.add(notification.pid, int_arg(notification.args[0]));
         let address =
             self.read_address(notification, notification.args[1], notification.args[2], sink);
-        if !matches!(address, None | Some(Address::None | Address::Netlink)) {
-            sink.on_contact(None);
+        match address {
+            None | Some(Address::None | Address::Netlink) => {}
+            Some(Address::Internet(_, 0)) => self.report_owner(notification.pid, sink),
+            Some(_) => sink.on_contact(None),
         }
         match address {
             Some(Address::Path(path)) => {
@@ -160,6 +168,14 @@ impl Observer {
             }
             Some(Address::Other) => sink.on_untracked(Untracked::Network),
             None | Some(Address::Internet(..) | Address::None | Address::Netlink) => {}
+        }
+    }
+
+    /// Reports the use of a socket that belongs to this thread.
+    fn report_owner(&self, thread: u32, sink: &mut dyn EventSink) {
+        match self.tree.number_of(thread) {
+            Some(owner) => sink.on_socket(owner),
+            None => sink.on_contact(None),
         }
     }
 

@@ -1,0 +1,64 @@
+// Takes the path of the checkout out of values, and puts it back in, so that they hold in others.
+
+"use strict";
+
+const { createHash } = require("node:crypto");
+const v8 = require("node:v8");
+const { root } = require("./observer.cjs");
+
+const PLACEHOLDER = "<evalmesh:project>";
+// `/src/app` does not occur in `/src/app2`.
+const ROOT = new RegExp(`${root.replace(/[^\w/]/g, "\\$&")}(?![\\w+@.-])`, "g");
+const SOURCE_MAP = /(sourceMappingURL=data:application\/json[^,\n]*;base64,)([\w+/=]+)/g;
+
+/** A copy of a value, as another process would receive it, with each of its texts changed. */
+function mapTexts(value, change) {
+  const seen = new Set();
+  const visit = (item) => {
+    if (typeof item === "string") return change(item);
+    if (typeof item !== "object" || item === null || seen.has(item)) return item;
+    seen.add(item);
+    if (item instanceof Map || item instanceof Set) {
+      const entries = [...item.entries()].map((entry) => entry.map(visit));
+      item.clear();
+      for (const [key, entry] of entries) {
+        if (item instanceof Map) item.set(key, entry);
+        else item.add(key);
+      }
+    } else if (Array.isArray(item)) {
+      item.forEach((entry, index) => (item[index] = visit(entry)));
+    } else if (!ArrayBuffer.isView(item) && !(item instanceof String)) {
+      const entries = Object.entries(item);
+      // All are set anew, to keep their order.
+      for (const [key] of entries) delete item[key];
+      for (const [key, entry] of entries) {
+        const property = { value: visit(entry), enumerable: true, configurable: true };
+        Object.defineProperty(item, change(key), { ...property, writable: true });
+      }
+    }
+    return item;
+  };
+  return visit(v8.deserialize(v8.serialize(value)));
+}
+
+function withoutRoot(text) {
+  return root === "/" ? text : text.replace(ROOT, PLACEHOLDER);
+}
+
+function pack(value) {
+  return v8.serialize(mapTexts(value, withoutRoot)).toString("base64");
+}
+
+function unpack(packed) {
+  const value = v8.deserialize(Buffer.from(packed, "base64"));
+  return mapTexts(value, (text) => text.replaceAll(PLACEHOLDER, () => root));
+}
+
+/** The hash of a value that JSON can express. It may contain code with source maps. */
+function digest(value) {
+  const decode = (_, prefix, map) => prefix + Buffer.from(map, "base64");
+  const text = withoutRoot(JSON.stringify(value).replace(SOURCE_MAP, decode));
+  return createHash("sha256").update(text).digest("base64url");
+}
+
+module.exports = { SOURCE_MAP, pack, unpack, digest };
