@@ -21,10 +21,13 @@ const REPORTS = new Set([
 ]);
 
 const UPPER_CASE_WORD = /\b[A-Z_][A-Z\d_]*\b/;
+/** vitest's own notes on a module in a file. They have the checkout's path in Base64. */
+const CACHE_NOTE = /\n\/\/# vitestCache=[\w+/=]*/;
 
 /** The code of a module is in the reply or in a temporary file. */
 function codeOf({ r: result }) {
-  return result?.tmp === undefined ? result?.code : readFileSync(result.tmp, "utf8");
+  if (result?.tmp === undefined) return result?.code;
+  return readFileSync(result.tmp, "utf8").replace(CACHE_NOTE, "");
 }
 
 /** The hash of what a worker learns from the reply to a request. */

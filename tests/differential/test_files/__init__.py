@@ -1,0 +1,1 @@
+"""Tests of `docs/reference/test-files.md`. `run.sh` starts them."""

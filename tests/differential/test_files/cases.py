@@ -1,0 +1,215 @@
+"""Fixed cases. The counts of files are the oracle where a pass alone would prove nothing."""
+
+import re
+
+from .runners import Node, Project, Vitest, counts
+
+SLEEP = "await new Promise((done) => setTimeout(done, {}))"
+
+
+def token(outcome, name):
+    return re.search(rf"token {name} (\w+)", outcome.stdout)[1]
+
+
+class AnyRunner:
+    def test_only_the_file_that_an_edit_reaches_runs(self):
+        self.project(self.pair())
+        first = self.expect(2, 0)
+        self.touch("a.js")
+        explain = f'"$EVALMESH" run --explain {self.runner.command}'
+        self.assertIn("test file test/a.test.js would run: a.js differs", self.prepare(explain))
+        second = self.expect(1, 1)
+        self.assertEqual(token(first, "b"), token(second, "b"))
+        self.assertNotEqual(token(first, "a"), token(second, "a"))
+        self.assertIn("test file test/a.test.js ran: a.js differs", self.prepare(explain))
+        self.assertIn("green", self.prepare(f'"$EVALMESH" ran {self.runner.command}',
+                                            RUN=f"{self.env['EVALMESH']} run"))
+        self.assertTrue(self.passes(self.runner.command).is_replayed)
+
+    def test_a_failed_file_runs_again_and_the_report_has_all(self):
+        self.project(self.pair(**{"a.js": "export default 2\n"}))
+        self.expect(2, 0, self.runner.junit, status=1)
+        self.expect(1, 1, self.runner.junit, status=1)
+        self.assertEqual(self.report(), {"a": False, "b": True})
+
+    def test_a_file_hits_in_a_deeper_checkout_under_npm(self):
+        script = f'{{ "type": "module", "scripts": {{ "test": "{self.runner.command}" }} }}'
+        files = self.pair(**{"package.json": script})
+        self.project(files)
+        first = self.passes("npm test")
+        self.project(files | {"a.js": "export default 0 + 1\n"}, "some/where/else")
+        second = self.passes("npm test")
+        self.assertEqual(counts(second), (1, 1), second)
+        self.assertEqual(token(first, "b"), token(second, "b"))
+        self.assertNotIn(str(self.base / "first"), second.stdout)
+
+    def test_fresh_and_forget_reach_the_files(self):
+        self.project(self.pair())
+        self.expect(2, 0)
+        self.expect(2, 0, before="--fresh")
+        # The whole command has no answer for these files.
+        self.touch("a.js")
+        self.passes(f"--forget {self.runner.command}")
+        self.expect(2, 0)
+
+    def test_all_run_again_if_a_file_changes_what_a_replayed_one_has_read(self):
+        # The reader is still running when the writer is done.
+        body = SLEEP.format(1500) + "\nassert.equal(fs.readFileSync('data', 'utf8'), 'old')"
+        self.project(self.source("reader", body) | self.source("writer", "") | {"data": "old"})
+        self.expect(2, 0)
+        wait = "while (!fs.existsSync('../go')) " + SLEEP.format(20)
+        self.write(self.source("writer", wait + "\nfs.writeFileSync('data', 'new')"))
+        # The writer goes on once the reader's output has been replayed.
+        line = f'"$EVALMESH" run -v {self.runner.command} | ' \
+               "while read -r line; do [[ $line != *token\\ reader* ]] || touch ../go; done"
+        done = self.shell(f"set -o pipefail; {line}", RUN=f"{self.env['EVALMESH']} run")
+        self.assertEqual((done.status, counts(done)), (1, (2, 0)), done)
+        self.assertIn("all test files run again, because one file changes data", done.stderr)
+
+
+class WithNode(AnyRunner, Project):
+    runner = Node
+
+    def test_files_that_depend_on_each_other_all_run_until_they_no_longer_do(self):
+        files = self.pair() | {"data": "same"}
+        files |= self.source("c", "fs.readFileSync('data')")
+        self.project(files | self.source("d", "fs.writeFileSync('data', 'same')"))
+        one_by_one = "--test-concurrency=1"
+        self.expect(4, 0, one_by_one)
+        self.touch("a.js")
+        done = self.expect(4, 0, one_by_one)
+        self.assertIn("all test files run: one file changes data", done.stderr)
+        self.write(self.source("d", ""))
+        self.expect(4, 0, one_by_one)
+        self.touch("a.js")
+        self.expect(1, 3, one_by_one)
+
+    def test_what_a_file_does_decides_whether_it_is_cached(self):
+        serve = ("const server = net.createServer((it) => it.end()).listen({}, '127.0.0.1')\n"
+                 "await once(server, 'listening')\n"
+                 "await once(net.connect(server.address().port, '127.0.0.1').resume(), 'close')\n"
+                 "server.close()")
+        head = "import net from 'node:net'; import { once } from 'node:events'"
+        self.project(self.pair(
+            **self.source("own-port", serve.format(0), head),
+            **self.source("fixed-port", serve.format(18_056), head),
+            **self.source("scratch", "fs.rmdirSync(fs.mkdtempSync('/tmp/scratch-'))"),
+            **self.source("writer", "fs.writeFileSync('out/x', ''); fs.rmSync('out/x')"),
+            **{"out/keep": ""}))
+        one_by_one = "--test-concurrency=1 test/"
+        first = self.expect(6, 0, one_by_one)
+        self.assertIn("part not cached: `writer.test.js`: it changes x", first.stderr.replace("out/", ""))
+        self.touch("a.js")
+        second = self.expect(3, 3, one_by_one)
+        for name in ["own-port", "scratch"]:
+            self.assertEqual(token(first, name), token(second, name))
+
+    def test_a_lowered_time_limit_is_obeyed(self):
+        self.project(self.source("slow", SLEEP.format(2000)))
+        self.expect(1, 0)
+        self.assert_fails_as_bare("node --test --test-concurrency=2 --test-timeout=500")
+        self.assertEqual(self.observed(f"timeout 1 {self.runner.command}").status, 124)
+
+    def test_all_run_with_a_filter_or_coverage(self):
+        self.project(self.pair())
+        self.expect(2, 0)
+        for option, why in [("--test-name-pattern=a", "a filter selects tests"),
+                            ("--experimental-test-coverage", "coverage is collected")]:
+            done = self.passes(f"{self.runner.command} {option}")
+            self.assertIsNone(counts(done), done)
+            self.assertIn(f"all test files run: {why}", done.stderr)
+
+    def test_verify_finds_a_flaky_file(self):
+        # The observer does not see the clock.
+        deadline = "assert(Date.now() < Number(process.env.LC_UNTIL))"
+        self.project(self.pair(**self.source("clock", deadline)))
+        self.env["LC_UNTIL"] = self.prepare("echo $((($(date +%s) + 8) * 1000))").strip()
+        self.expect(3, 0)
+        self.prepare("while (($(date +%s)000 <= LC_UNTIL)); do sleep 0.1; done")
+        self.touch("a.js")
+        self.expect(3, 0, before="--verify 100", status=1)
+        self.touch("a.js")
+        self.expect(2, 1, status=1)
+
+    def test_accept_and_local_reach_the_files(self):
+        self.project(self.pair())
+        self.expect(2, 0, before="--local")
+        self.expect(2, 0)
+        self.touch("a.js")
+        self.expect(2, 0, before=f"--accept {'0' * 63}1")
+
+    def test_text_between_events_is_replayed(self):
+        later = SLEEP.format(300) + "\nconsole.log('✓ later')\n" + SLEEP.format(300)
+        self.project(self.pair(**self.source("chatty", later)))
+        self.expect(3, 0)
+        self.touch("a.js")
+        self.assertIn("✓ later", self.expect(1, 2).stdout)
+
+    def test_a_secret_in_the_name_of_a_test_is_not_recorded(self):
+        self.project(self.source("a", "await t.test('☃ ' + process.env.API_TOKEN)"))
+        done = self.expect(1, 0, API_TOKEN="made-up-1234")
+        self.assertIn("`a.test.js`: the value of API_TOKEN", done.stderr)
+
+    def test_a_program_on_another_path_is_an_input(self):
+        body = "assert.equal(execSync('answer').toString(), 'yes\\n')"
+        self.project(self.source("a", body, "import { execSync } from 'node:child_process'") | {
+            "yes/answer": "#!/bin/sh\necho yes\n",
+            "no/answer": "#!/bin/sh\necho no\n",
+            "ci": f'#!/bin/sh\nPATH="$PWD/$(cat choice):$PATH" exec {self.runner.command}\n',
+            "choice": "yes",
+        })
+        self.passes("./ci")
+        self.write({"choice": "no"})
+        self.assert_fails_as_bare("./ci")
+
+    def test_the_files_of_a_nested_run_are_parts(self):
+        self.project(self.pair(ci=f"#!/bin/sh\n$RUN {self.runner.command}\n"))
+        self.passes("./ci")
+        self.touch("a.js")
+        self.assertEqual(counts(self.passes("./ci")), (1, 1))
+
+
+class WithVitest(AnyRunner, Project):
+    runner = Vitest
+
+    def test_a_file_runs_if_a_plugin_makes_another_module_for_it(self):
+        config = """import fs from 'node:fs'
+        export default { plugins: [{
+          name: 'answer',
+          resolveId: (id) => id === 'virtual:answer' ? '\\0answer' : null,
+          load: (id) => id === '\\0answer' ? `export default ${fs.readFileSync('answer')}` : null,
+        }], test: { fsModuleCache: false } }"""
+        self.project(self.pair(**{"vitest.config.js": config, "answer": "1"}, **self.source(
+            "virtual", "assert.equal(answer % 2, 1)", "import answer from 'virtual:answer'")))
+        self.expect(3, 0)
+        self.write({"answer": "2"})
+        self.expect(1, 2, status=1)
+        self.write({"answer": "3"})
+        self.expect(1, 2)
+        self.touch("a.js")
+        self.expect(1, 2)
+
+    def test_all_run_without_the_setting_or_without_isolation(self):
+        self.project(self.pair())
+        for option, why in [("--no-isolate", "isolation is off"),
+                            ("--pool=threads", "the pool `threads`"),
+                            ("-t a", "a filter selects tests")]:
+            done = self.passes(f"{self.runner.command} {option}")
+            self.assertIsNone(counts(done), done)
+            self.assertIn(f"all test files run: {why}", done.stderr)
+        self.write({"evalmesh.toml": "", "package.json": '{ "devDependencies": { "vitest": "*" } }'})
+        self.assertIn("needs `test_files = true`", self.passes(self.runner.command).stderr)
+        self.prepare('"$EVALMESH" init')
+        self.assertIn("\n# test_files = true\n", self.read("evalmesh.toml"))
+
+    def test_luck_and_leftovers_are_not_cached(self):
+        head = "import { describe } from 'vitest'; import { spawn } from 'node:child_process'"
+        self.project({
+            **self.source("retried", "", "let tries = 0\n"
+                          "test('twice', { retry: 1 }, () => assert(++tries > 1))"),
+            **self.source("shuffled", "", head + "\ndescribe.shuffle('any', () => test('x', () => {}))"),
+            **self.source("daemon", "spawn('sleep', ['2'], { stdio: 'ignore' }).unref()", head),
+        })
+        done = self.expect(3, 0)
+        for why in ["when it was tried again", "tests are shuffled", "left processes running"]:
+            self.assertIn(why, done.stderr)
