@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Lints and tests the clients for Python and Node, with pinned tools in target/clients. The same
-# eslint also checks the dashboard's scripts, and the preload of `evalmesh tape`.
+# eslint also checks the dashboard's scripts, the preload of `evalmesh tape`, and vitest's plugin.
 #
 #   tests/clients/run.sh [install|lint|test]      only that part
 #
@@ -58,6 +58,7 @@ lint_node() {
     (cd clients/node && eslint src test)
     eslint --config tests/lint/dashboard.config.mjs src/serve/dashboard/page
     eslint --config tests/lint/preload.config.mjs src/cli/serving/preload.cjs
+    eslint --config tests/lint/plugin.config.mjs src/commands/parts/test_files/plugin
 }
 
 isolated() {

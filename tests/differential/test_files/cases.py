@@ -2,6 +2,8 @@
 
 import re
 
+from exact.support import data_directory
+
 from .runners import Node, Project, Vitest, counts
 
 SLEEP = "await new Promise((done) => setTimeout(done, {}))"
@@ -131,12 +133,17 @@ class WithNode(AnyRunner, Project):
         self.touch("a.js")
         self.expect(2, 1, status=1)
 
-    def test_accept_and_local_reach_the_files(self):
+    def test_a_peer_gets_the_files_unless_they_are_local_or_not_accepted(self):
         self.project(self.pair())
-        self.expect(2, 0, before="--local")
-        self.expect(2, 0)
+        first, second = ({"EVALMESH_DATA": self.enterContext(data_directory())} for _ in "12")
+        self.prepare(f'"$EVALMESH" invite | "$EVALMESH" join --data {second["EVALMESH_DATA"]}', **first)
+        self.expect(2, 0, before="--local", **first)
         self.touch("a.js")
-        self.expect(2, 0, before=f"--accept {'0' * 63}1")
+        self.expect(2, 0, **second)
+        self.touch("a.js")
+        self.expect(1, 1, **first)
+        self.touch("a.js")
+        self.expect(2, 0, before="--accept own", **first)
 
     def test_text_between_events_is_replayed(self):
         later = SLEEP.format(300) + "\nconsole.log('✓ later')\n" + SLEEP.format(300)
@@ -160,6 +167,16 @@ class WithNode(AnyRunner, Project):
         })
         self.passes("./ci")
         self.write({"choice": "no"})
+        self.assert_fails_as_bare("./ci")
+
+    def test_an_ambient_variable_that_a_script_sets_counts(self):
+        def script(editor):
+            return {"ci": f"#!/bin/sh\nexport EDITOR={editor}\nexec {self.runner.command}\n"}
+
+        self.project(script("ed") | self.source("a", "assert.equal(it, 'ed')", "import it from 'it'"))
+        self.write({"node_modules/it/index.js": "module.exports = process.env.EDITOR"})
+        self.passes("./ci")
+        self.write(script("nano"))
         self.assert_fails_as_bare("./ci")
 
     def test_the_files_of_a_nested_run_are_parts(self):

@@ -31,6 +31,7 @@ use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::key::input::Inputs;
 use crate::commands::key::locations::portable_text;
 use crate::commands::key::question::Question;
+use crate::commands::key::variables;
 use crate::commands::lookup::test_files::{FileNote, Notes};
 use crate::commands::reasons::all_files_run::AllFilesRun;
 use crate::commands::reasons::unrecordable::Unrecordable;
@@ -38,6 +39,9 @@ use crate::id::Digest;
 use crate::memo::entry::Key;
 use crate::node::trust::PartAnswer;
 use crate::observe::{Change, EventSink, NoStandIn, Process, Program, Untracked};
+
+/// The ambient variables that shells and runners set by themselves.
+const ALWAYS_CHANGED: [&str; 5] = ["_", "NODE_TEST_WORKER_ID", "OLDPWD", "PWD", "SHLVL"];
 
 /// What became of the test files of a command.
 #[derive(Debug, Default)]
@@ -189,8 +193,8 @@ impl<'a> Parts<'a, '_> {
         let role = match (role, &process.program) {
             // The runner runs without a stand-in.
             (Role::StandIn, _) if suite.stage == Stage::Expected => {
-                known.member = None;
-                return known.bar_parts();
+                self.files.suites.remove(&id);
+                return self.note_lack_of_stand_in();
             }
             (Role::StandIn, Some(_)) => {
                 suite.stage = Stage::Running;
@@ -274,6 +278,14 @@ impl<'a> Parts<'a, '_> {
         }
     }
 
+    /// The same where the observer has not even tried one.
+    fn note_lack_of_stand_in(&mut self) {
+        // After the loss of the node, none was wanted.
+        if self.store.lost.is_none() {
+            self.files.note_all_run(AllFilesRun::NoStandIn(NoStandIn::NoLoader));
+        }
+    }
+
     /// Takes the end of a runner. Returns the order to start it again, if replays may have changed
     /// its result.
     pub(super) fn end_suite(&mut self, end: &End) -> Option<Order> {
@@ -313,6 +325,11 @@ impl<'a> Parts<'a, '_> {
         let mut question =
             self.question.of_part(rule, (program, argv), env, cwd, streams, identity);
         question.variables.add_setting("runner", suite.settings.as_bytes());
+        // The command depends on the script that has set such a variable, but the file does not.
+        for name in changed_ambient_variables(self.question, &question) {
+            let value = variables::fingerprint(question.variable(&name), &question.dirs);
+            question.variables.add_setting(&format!("given {name}"), value.as_bytes());
+        }
         if let Some(file) = question.part.as_mut().and_then(|part| part.test_file.as_mut()) {
             (file.name, file.runner) = (name, suite.runner.program());
         }
@@ -363,8 +380,8 @@ impl<'a> Parts<'a, '_> {
     /// Saves what `--explain`, `--forget` and the next run need. All parts must be collected.
     pub(super) fn finish_test_files(&mut self) -> FileTally {
         for suite in std::mem::take(&mut self.files.suites).into_values() {
-            if suite.stage == Stage::Expected && self.store.lost.is_none() {
-                self.files.note_all_run(AllFilesRun::NoStandIn(NoStandIn::NoLoader));
+            if suite.stage == Stage::Expected {
+                self.note_lack_of_stand_in();
             }
             self.files.is_cut_short = true;
         }
@@ -381,6 +398,17 @@ impl<'a> Parts<'a, '_> {
         earlier.followed_by(notes, conflict).write(self.history, self.question);
         tally
     }
+}
+
+/// The ambient variables that a file gets otherwise than its command has got them.
+fn changed_ambient_variables(command: &Question, file: &Question) -> Vec<String> {
+    let names = command.env.iter().chain(&file.env).filter_map(|(name, _)| name.to_str());
+    let is_changed = |name: &&str| {
+        command.variable(name) != file.variable(name)
+            && command.project.profiles().is_ambient(name)
+            && !ALWAYS_CHANGED.contains(name)
+    };
+    names.filter(is_changed).map(str::to_owned).collect()
 }
 
 impl Suite {

@@ -112,6 +112,8 @@ struct Difference {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Ending {
+    /// That of the worker.
+    pid: u32,
     has_failed: bool,
     objection: Option<Objection>,
     /// Its requests and reports, in Base64.
@@ -177,7 +179,9 @@ impl Parts<'_, '_> {
     pub(in crate::commands::parts) fn serve_plugin(&mut self, path: &Path) {
         let is_runner = self.is_runner();
         let plugin = self.plugin().filter(|_| is_runner);
-        let Some(message) = plugin.and_then(|it| it.channel.receive(path)) else { return };
+        let Some(plugin) = plugin else { return };
+        let Some(message) = plugin.channel.receive(path) else { return };
+        plugin.next = None;
         let runner = self.current;
         self.store.collect(|_| false);
         let replied = message.and_then(|message| {
@@ -187,8 +191,6 @@ impl Parts<'_, '_> {
         });
         if let Err(error) = replied {
             self.files.note_all_run(AllFilesRun::Plugin(error.to_string()));
-            // The plugin then starts a worker that it does not record.
-            self.plugin().and_then(|plugin| plugin.next.take());
         }
     }
 
@@ -328,7 +330,7 @@ impl Parts<'_, '_> {
             && let Some((id, question, before)) = plugin.next.take()
             && let Some(file) = plugin.files.get_mut(&id)
         {
-            file.state = State::Running { worker: fork, pids: Vec::new() };
+            file.state = State::Running { worker: fork, pids: vec![pid] };
             return self.start(&question, before);
         }
         let mut workers = Vec::new();
@@ -349,7 +351,7 @@ impl Parts<'_, '_> {
 
     fn end_file(&mut self, file: File, ending: Ending) {
         let State::Running { worker, pids } = file.state else { return };
-        let Ending { has_failed, objection, dialogue, sources, compiled, code } = ending;
+        let Ending { pid, has_failed, objection, dialogue, sources, compiled, code } = ending;
         let code = [code.as_bytes(), &file.settings].join(&b'\n');
         let objection = objection.map(|objection| match objection {
             Objection::CutShort => Unrecordable::Signal,
@@ -358,6 +360,8 @@ impl Parts<'_, '_> {
             Objection::Retried => Unrecordable::NoPart(NoPart::Retried),
             Objection::Shuffled => Unrecordable::NoPart(NoPart::Shuffled),
         });
+        // Another thread of the runner may have started a process at the same moment.
+        let objection = objection.or((pids.first() != Some(&pid)).then_some(Unrecordable::NotObserved));
         if let Some(running) = self.running.get_mut(&worker) {
             running.with(|watcher| {
                 watcher.take_modules(&sources, &compiled, code);

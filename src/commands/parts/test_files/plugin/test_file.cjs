@@ -273,6 +273,7 @@ class TestFile extends EventEmitter {
     const hasFailed = recording.hasFailed() || !this.#hasStopped;
     tell("end", {
       id: this.#id,
+      pid: this.#child.pid,
       hasFailed,
       objection,
       dialogue: hasFailed || objection ? "" : pack({ requests, events }),
