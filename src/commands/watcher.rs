@@ -57,6 +57,7 @@ use self::leftovers::Leftovers;
 use self::locking::Locking;
 use self::output::Output;
 use self::processes::{Processes, UnitId, Use};
+use self::test_file::OfTestFile;
 use self::toolchain::Toolchain;
 use self::versions::Version;
 use self::warnings::Warnings;
@@ -121,8 +122,7 @@ pub(super) struct Watcher<'a> {
     /// Asked at most once, after the command has exited.
     files_by_git: OnceCell<Option<HashMap<PathBuf, bool>>>,
     former_texts: FormerTexts,
-    /// See [`Observed::served_code`].
-    served_code: Vec<u8>,
+    of_test_file: OfTestFile,
     searches: Searches,
     /// The paths that it changed. A newly created directory stands for everything below it.
     changed: BTreeMap<PathBuf, ChangedPath>,
@@ -424,7 +424,7 @@ impl<'a> Watcher<'a> {
             adopted_updates: Vec::new(),
             files_by_git: OnceCell::new(),
             former_texts: FormerTexts::default(),
-            served_code: Vec::new(),
+            of_test_file: OfTestFile::default(),
             searches: Searches::new(),
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),

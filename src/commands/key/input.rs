@@ -19,7 +19,7 @@ use walkdir::WalkDir;
 
 use super::locations::{self, Location, portable_text};
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::{confinement, libraries, repository, search_path, texts, variables};
+use super::{confinement, libraries, package_scope, repository, search_path, texts, variables};
 use crate::commands::config::patterns::Glob;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
@@ -34,7 +34,7 @@ pub(crate) type Inputs = BTreeMap<Input, Digest>;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Input {
     pub(crate) kind: Kind,
-    /// For the kinds up to `LockFile`, it begins with the portable name of a path.
+    /// If [`Self::is_path`], it begins with the portable name of a path.
     pub(crate) name: Bytes,
 }
 
@@ -70,6 +70,8 @@ pub(crate) enum Kind {
     Machine = 12,
     /// Whether a source is newer than a file that was built from it; see [`Input::order`].
     Order = 13,
+    /// The fields of a `package.json` by which Node loads modules.
+    PackageScope = 14,
 }
 
 pub(crate) const HOST_NAME: &str = "the host name";
@@ -139,7 +141,7 @@ impl Input {
     }
 
     pub(crate) fn is_path(&self) -> bool {
-        self.kind <= Kind::LockFile
+        self.kind <= Kind::LockFile || self.kind == Kind::PackageScope
     }
 
     /// The input for a lock file that a tool would generate with this state.
@@ -198,6 +200,9 @@ impl Input {
                 let state = of_state(&path());
                 let is_same = self.details().any(|it| it == state.to_string().as_bytes());
                 if is_same { state::absent() } else { state }
+            }
+            Kind::PackageScope => {
+                package_scope::fingerprint(&path()).unwrap_or_else(|| of_state(&path()))
             }
             Kind::Above => of_parents(OsStr::from_bytes(&self.name), dirs),
             Kind::Program => search_path::current().fingerprint(&self.name, dirs),
@@ -302,7 +307,8 @@ impl Input {
 }
 
 /// How the inputs that have no kind of root are named, in traces and for people.
-const PREFIXES: [(Kind, &str); 9] = [
+const PREFIXES: [(Kind, &str); 10] = [
+    (Kind::PackageScope, "what Node takes from "),
     (Kind::Relocatable, "the installed file "),
     (Kind::LockFile, "the lock file "),
     (Kind::Above, "a parent folder's "),

@@ -6,6 +6,7 @@ pub(super) mod identity;
 pub(super) mod input;
 pub(super) mod libraries;
 pub(super) mod locations;
+mod package_scope;
 pub(super) mod question;
 pub(super) mod repository;
 pub(super) mod search_path;

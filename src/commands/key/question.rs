@@ -190,7 +190,9 @@ impl Question {
             let counts_if_searched = rule.kind == PartKind::TestFile
                 && !own_path.is_empty()
                 && own_path.iter().all(|dir| dir.is_absolute());
-            if !counts_if_searched {
+            if counts_if_searched {
+                variables.add_setting("given PATH", b"counts if searched");
+            } else {
                 variables.add_setting("given PATH", variables::fingerprint(path, &dirs).as_bytes());
             }
             search_path = Arc::new(SearchPath::new(Vec::new()));

@@ -509,16 +509,28 @@ fn values_in(question: &Question, texts: &[&[u8]]) -> Vec<Input> {
 /// Answers are shared with other machines, so they must not contain the value of a variable such as
 /// `API_TOKEN`.
 fn reject_secrets(question: &Question, texts: &[&[u8]]) -> Result<(), Unrecordable> {
-    // A withheld value may reach the command in an argument or a file.
-    let withheld: Vec<_> =
-        std::env::vars_os().filter(|(name, _)| !question.project.passes(name)).collect();
-    let all = question.env.iter().chain(&withheld);
-    let mut secrets = all.filter(|(name, _)| variables::is_secret(name) || name == BUCKET_KEY_VAR);
+    // A value that the command does not get may reach it in an argument, a file or another
+    // variable.
+    let of_process: Vec<_> = std::env::vars_os().collect();
+    let all: BTreeSet<_> = question.env.iter().chain(&of_process).collect();
+    let mut secrets =
+        all.into_iter().filter(|(name, _)| variables::is_secret(name) || name == BUCKET_KEY_VAR);
+    let occurs = |form: &Vec<u8>| texts.iter().any(|text| memmem::find(text, form).is_some());
     let leaked = secrets.find(|(_, value)| {
-        let finder = memmem::Finder::new(value.as_encoded_bytes());
-        value.len() >= MIN_VALUE_LEN && texts.iter().any(|text| finder.find(text).is_some())
+        value.len() >= MIN_VALUE_LEN && encodings(value, question).iter().any(occurs)
     });
     leaked.map_or(Ok(()), |(name, _)| Err(Unrecordable::Secret(name.display().to_string())))
+}
+
+/// The forms in which a value may be recorded. V8 serializes the texts of a test file's events as
+/// Latin-1 or UTF-16.
+fn encodings(value: &OsStr, question: &Question) -> Vec<Vec<u8>> {
+    let mut forms = vec![value.as_encoded_bytes().to_owned()];
+    if let Some(text) = value.to_str().filter(|_| question.test_file().is_some()) {
+        forms.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
+        forms.extend(text.chars().map(u8::try_from).collect::<Result<Vec<_>, _>>());
+    }
+    forms
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ impl<'a> Watcher<'a> {
         for (input, fingerprint) in inputs {
             let path = self.question.dirs.path(&input.name);
             match input.kind {
-                Kind::State | Kind::Relocatable | Kind::LockFile => {
+                Kind::State | Kind::Relocatable | Kind::LockFile | Kind::PackageScope => {
                     self.stat.begin_access();
                     let is_file = self.stat.of(&path).is_ok_and(|it| it.is_file());
                     let access = if is_file { Access::Read } else { Access::ReadLink };

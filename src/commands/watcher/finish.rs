@@ -153,6 +153,7 @@ impl Watcher<'_> {
         inputs.extend(self.other_inputs.clone());
         inputs.extend(self.expected_in_caches());
         inputs.extend(self.time_orders());
+        inputs.extend(self.free_temporary_paths());
         self.add_surroundings(&mut inputs);
         self.loosen_lock_files(&mut inputs, &mut changes);
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
@@ -195,7 +196,7 @@ impl Watcher<'_> {
             makefiles: self.makefiles(),
             read_outside,
             former_texts: std::mem::take(&mut self.former_texts),
-            served_code: std::mem::take(&mut self.served_code),
+            served_code: std::mem::take(&mut self.of_test_file.served_code),
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),

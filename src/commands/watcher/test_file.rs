@@ -1,15 +1,51 @@
 //! What the watcher of a test file does in addition; see `parts/test_files`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::Watcher;
-use crate::commands::key::input::{Input, Kind};
+use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::reasons::no_part::NoPart;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::workspace::rules::PathKind;
 use crate::observe::{Access, EventSink};
 
+/// The extensions of what Node reads while it starts: libraries, certificates and settings.
+const NOT_SCRIPTS: [&str; 7] = ["cache", "cnf", "crt", "env", "pem", "preload", "so"];
+
+#[derive(Default)]
+pub(super) struct OfTestFile {
+    /// The code and the settings that it has got from its runner.
+    pub(super) served_code: Vec<u8>,
+    /// Whether Node may have loaded a script. Before that, only Node itself reads files.
+    has_script: bool,
+    /// The `package.json` files that were accessed only before that.
+    pub(super) package_scopes: BTreeSet<PathBuf>,
+}
+
 impl Watcher<'_> {
+    /// Tells what Node reads to find its first script from what any code may have read. `path` has
+    /// no symlinks.
+    pub(super) fn note_start_of_node(&mut self, path: &Path, access: Access) {
+        if self.question.test_file().is_none() {
+            return;
+        }
+        let file = &mut self.of_test_file;
+        if file.has_script {
+            file.package_scopes.remove(path);
+        } else if path.ends_with("package.json") {
+            file.package_scopes.insert(path.to_owned());
+        } else if access == Access::Read && self.stat.is_file(path) {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            // As in `libc.so.6`.
+            let extension = name.split('.').skip(1).filter(|it| it.parse::<u32>().is_err()).last();
+            file.has_script = !extension.is_some_and(|it| NOT_SCRIPTS.contains(&it))
+                && path != self.processes.traits().executable;
+            // So that a script's read of a file is not taken for a repetition of Node's.
+            self.handled_accesses.clear();
+        }
+    }
+
     /// Applies the profiles of the runner, which the process of a file does not show by its name.
     pub(super) fn apply_runner(&mut self) {
         let Some(file) = self.question.test_file() else { return };
@@ -41,7 +77,7 @@ impl Watcher<'_> {
         compiled: &[PathBuf],
         code: Vec<u8>,
     ) {
-        self.served_code = code;
+        self.of_test_file.served_code = code;
         for path in compiled {
             self.accessed.remove(path);
         }
@@ -49,6 +85,15 @@ impl Watcher<'_> {
         for path in sources.iter().filter(|path| path.is_absolute() && path.is_file()) {
             self.on_access(path, Access::Read);
         }
+    }
+
+    /// The inputs that the temporary paths of a test file were free. Another file may use the same
+    /// name, and no rule tells a random one reliably.
+    pub(super) fn free_temporary_paths(&self) -> Inputs {
+        let made = self.changed.iter().filter(|_| self.question.test_file().is_some());
+        let made = made.filter(|(_, it)| input::is_absent(it.before));
+        made.map(|(path, it)| (Input::at(Kind::Existence, path, &self.question.dirs), it.before))
+            .collect()
     }
 
     /// Why a test file that has changed more than temporary files is not cached. Another file may

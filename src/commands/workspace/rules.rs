@@ -99,7 +99,10 @@ impl<'a> Rules<'a> {
             let lines = &files.without_lines[..];
             self.relocatable.extend(places(&files.paths).into_iter().map(|place| (place, lines)));
         }
-        for cache in &profile.caches {
+        // A tool validates its cache, but a test file only reads what its runner has put there.
+        let is_trusted =
+            |it: &&Cache| it.contents != Contents::Validated || question.test_file().is_none();
+        for cache in profile.caches.iter().filter(is_trusted) {
             self.caches.extend(places(&cache.paths).into_iter().map(|place| (place, cache)));
         }
         true

@@ -198,6 +198,12 @@ const REDIRECTABLE: &[u32] = &[3, 4, 5, 6, 7, 8, 9];
 /// The commands of `fcntl` for locks: `F_GETLK`, `F_SETLK`, `F_SETLKW` and their `F_OFD_` forms.
 const LOCKS: &[u32] = &[5, 6, 7, 36, 37, 38];
 
+/// Whether a [`Syscall::Lock`] with this second argument is one. `fcntl` is also intercepted for
+/// the descriptor that it uses.
+pub(super) fn is_lock(number: libc::c_long, command: u64) -> bool {
+    number != libc::SYS_fcntl || LOCKS.contains(&int_arg(command).cast_unsigned())
+}
+
 /// `TIOCGWINSZ`, on both x86-64 and ARM64.
 pub(super) const TERMINAL_SIZE: u32 = 0x5413;
 /// That, and `TCSETS`, `TCSETSW`, `TCSETSF` with their `termios2` variants.

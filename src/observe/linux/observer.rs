@@ -254,6 +254,7 @@ impl Observer {
                     sink.on_change(&path, Change::SetAttributes);
                 }
             }
+            Syscall::Lock if !calls::is_lock(notification.number.into(), args[1]) => {}
             Syscall::Lock => {
                 let file = self.resolve(notification, RawPath::from_fd(args[0]), sink);
                 if let Target::File(path) = file {

@@ -1,6 +1,7 @@
 """Fixed cases. The counts of files are the oracle where a pass alone would prove nothing."""
 
 import re
+import tempfile
 
 from exact.support import data_directory
 
@@ -44,6 +45,16 @@ class AnyRunner:
         self.assertEqual(counts(second), (1, 1), second)
         self.assertEqual(token(first, "b"), token(second, "b"))
         self.assertNotIn(str(self.base / "first"), second.stdout)
+
+    def test_a_release_reaches_only_the_file_that_reads_the_version(self):
+        def release(version):
+            return {"package.json": f'{{ "type": "module", "version": "{version}" }}'}
+
+        body = "assert.equal(JSON.parse(fs.readFileSync('package.json')).version, '1.0.0')"
+        self.project(self.pair() | self.source("version", body) | release("1.0.0"))
+        self.expect(3, 0)
+        self.write(release("1.0.1"))
+        self.expect(1, 2, status=1)
 
     def test_fresh_and_forget_reach_the_files(self):
         self.project(self.pair())
@@ -153,20 +164,49 @@ class WithNode(AnyRunner, Project):
         self.assertIn("✓ later", self.expect(1, 2).stdout)
 
     def test_a_secret_in_the_name_of_a_test_is_not_recorded(self):
-        self.project(self.source("a", "await t.test('☃ ' + process.env.API_TOKEN)"))
-        done = self.expect(1, 0, API_TOKEN="made-up-1234")
-        self.assertIn("`a.test.js`: the value of API_TOKEN", done.stderr)
+        self.project(self.source("wide", "await t.test('☃ ' + process.env.URL)")
+                     | self.source("narrow", "await t.test(process.env.URL)"))
+        line = f"""sh -c 'URL=$API_TOKEN exec env -u API_TOKEN {self.runner.command}'"""
+        done = self.passes(line, API_TOKEN="mäde-up-1234")
+        for name in ["wide", "narrow"]:
+            self.assertIn(f"`{name}.test.js`: the value of API_TOKEN", done.stderr)
+
+    def test_a_temporary_name_that_a_file_needs_is_an_input(self):
+        self.env["TMPDIR"] = self.enterContext(tempfile.TemporaryDirectory())
+        made = "fs.mkdirSync(process.env.TMPDIR + '/fixture')"
+        self.project(self.source("b", made + "; fs.rmdirSync(process.env.TMPDIR + '/fixture')"))
+        self.expect(1, 0, "--test-concurrency=1")
+        self.write(self.source("a", made))
+        self.expect(2, 0, "--test-concurrency=1", status=1)
+
+    def test_a_failure_is_not_run_again_on_what_it_has_written(self):
+        self.project(self.source("reader", "fs.readdirSync('.')") | self.source("writer", ""))
+        self.expect(2, 0)
+        record = "if (!fs.existsSync('golden')) { fs.writeFileSync('golden', ''); assert.fail() }"
+        self.write(self.source("writer", SLEEP.format(1000) + "\n" + record))
+        self.assertEqual(self.observed(self.runner.command).status, 1)
+
+    def test_a_file_that_runs_a_shell_script_is_cached(self):
+        body = "execFileSync('sh', ['script'])"
+        head = "import { execFileSync } from 'node:child_process'"
+        self.project(self.pair(script="true\n") | self.source("shell", body, head))
+        # The shell opens its script with the number of a descriptor that the command has.
+        self.expect(3, 0, "3</dev/null")
+        self.touch("a.js")
+        self.expect(1, 2, "3</dev/null")
 
     def test_a_program_on_another_path_is_an_input(self):
         body = "assert.equal(execSync('answer').toString(), 'yes\\n')"
         self.project(self.source("a", body, "import { execSync } from 'node:child_process'") | {
             "yes/answer": "#!/bin/sh\necho yes\n",
             "no/answer": "#!/bin/sh\necho no\n",
-            "ci": f'#!/bin/sh\nPATH="$PWD/$(cat choice):$PATH" exec {self.runner.command}\n',
-            "choice": "yes",
+            "ci": f'#!/bin/sh\nPATH="$(cat choice)$PATH" exec {self.runner.command}\n',
         })
-        self.passes("./ci")
-        self.write({"choice": "no"})
+        self.env["PATH"] = f"{self.here}/yes:{self.env['PATH']}"
+        for choice in ["", f"{self.here}/test:"]:
+            self.write({"choice": choice})
+            self.passes("./ci")
+        self.write({"choice": f"{self.here}/no:"})
         self.assert_fails_as_bare("./ci")
 
     def test_an_ambient_variable_that_a_script_sets_counts(self):
@@ -218,6 +258,34 @@ class WithVitest(AnyRunner, Project):
         self.assertIn("needs `test_files = true`", self.passes(self.runner.command).stderr)
         self.prepare('"$EVALMESH" init')
         self.assertIn("\n# test_files = true\n", self.read("evalmesh.toml"))
+
+    def test_the_id_of_a_worker_counts_if_a_file_names_it(self):
+        # Without results of earlier runs, vitest begins with the largest file.
+        self.project(self.source("id", "console.log('id', process.env.VITEST_WORKER_ID)"))
+        self.expect(1, 0, "--no-cache")
+        self.write(self.source("larger", "//" * 500))
+        self.expect(2, 0, "--no-cache")
+
+    def test_a_cache_that_a_worker_reads_counts_and_so_does_a_secret_in_pieces(self):
+        self.project(self.source("bundle", "fs.readFileSync('node_modules/.vite/it')")
+                     | self.source("pieces", "for (const it of process.env.API_TOKEN) {\n"
+                                   f"process.stdout.write(it); {SLEEP.format(5)} }}"))
+        self.write({"node_modules/.vite/it": ""})
+        self.expect(1, 0, "test/bundle")
+        self.prepare("rm node_modules/.vite/it")
+        self.touch("test/pieces.test.js")
+        self.expect(1, 0, "test/bundle", status=1)
+        done = self.expect(1, 0, "test/pieces", API_TOKEN="made-up-1234")
+        self.assertIn("`pieces.test.js`: the value of API_TOKEN", done.stderr)
+
+    def test_the_path_of_the_checkout_in_a_title_is_not_rewritten(self):
+        title = str(self.base / "first/list")
+        files = self.source("a", "", f"test({title!r}, () => {{}})")
+        files["test/a.test.js"] = files["test/a.test.js"].replace("/first/", "/fir' + 'st/")
+        self.project(files)
+        self.expect(1, 0)
+        self.project(files, "second")
+        self.assertIn(title, self.expect(1, 0, "--reporter=verbose").stdout)
 
     def test_luck_and_leftovers_are_not_cached(self):
         head = "import { describe } from 'vitest'; import { spawn } from 'node:child_process'"

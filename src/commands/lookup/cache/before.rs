@@ -82,6 +82,9 @@ impl Cache<'_> {
 }
 
 fn is_editable(input: &Input) -> bool {
-    use Kind::{Above, Existence, Glob, Listing, Relocatable, Type};
-    matches!(input.kind, Kind::State | Existence | Type | Listing | Relocatable | Above | Glob)
+    use Kind::{Above, Existence, Glob, Listing, PackageScope, Relocatable, Type};
+    matches!(
+        input.kind,
+        Kind::State | Existence | Type | Listing | Relocatable | PackageScope | Above | Glob
+    )
 }

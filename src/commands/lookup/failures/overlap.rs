@@ -47,9 +47,12 @@ impl<'a> PassInputs<'a> {
             return Overlap::Exact(*found);
         }
         match input.kind {
-            Kind::State | Kind::Existence | Kind::Type | Kind::Relocatable | Kind::LockFile => {
-                self.overlap_of_path(input)
-            }
+            Kind::State
+            | Kind::Existence
+            | Kind::Type
+            | Kind::Relocatable
+            | Kind::LockFile
+            | Kind::PackageScope => self.overlap_of_path(input),
             // The failure may have found an entry that the pass has made, and so leaves out.
             Kind::Listing => match self.find(subject, &[Kind::Listing]) {
                 Some(own) if details(&own.0).all(|name| details(input).any(|it| it == name)) => {
@@ -75,7 +78,8 @@ impl<'a> PassInputs<'a> {
                 _ => Overlap::Unrelated,
             };
         }
-        let has_content = self.find(path, &[Kind::State, Kind::Relocatable, Kind::LockFile]);
+        let has_content =
+            self.find(path, &[Kind::State, Kind::Relocatable, Kind::LockFile, Kind::PackageScope]);
         let plain = self.find(path, &[Kind::State, Kind::Existence, Kind::Type]);
         if let Some((_, found)) = plain
             && (has_content.is_none() || input.kind == Kind::Existence)

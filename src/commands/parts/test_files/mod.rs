@@ -41,7 +41,8 @@ use crate::node::trust::PartAnswer;
 use crate::observe::{Change, EventSink, NoStandIn, Process, Program, Untracked};
 
 /// The ambient variables that shells and runners set by themselves.
-const ALWAYS_CHANGED: [&str; 5] = ["_", "NODE_TEST_WORKER_ID", "OLDPWD", "PWD", "SHLVL"];
+const ALWAYS_CHANGED: [&str; 7] =
+    ["_", "NODE_TEST_WORKER_ID", "OLDPWD", "PWD", "SHLVL", "VITEST_POOL_ID", "VITEST_WORKER_ID"];
 
 /// What became of the test files of a command.
 #[derive(Debug, Default)]
@@ -305,13 +306,20 @@ impl<'a> Parts<'a, '_> {
         if !conflict.is_missed || !suite.is_parallel || is_cut_short {
             return None;
         }
+        // A replay would print both runs, or lack a failure.
+        let reason = Unrecordable::ChangedDuringRun(conflict.path);
+        self.each_watcher(|watcher| watcher.mark_unrecordable(reason.clone()));
+        // A second run might pass only because of what the first has written.
+        if end.code != Some(0) {
+            return None;
+        }
         let why = AllFilesRun::Conflict(name);
         let note =
             format!("all test files run again, because {why}").replace(char::is_control, " ");
         self.files.tally = FileTally { all_ran: vec![why], ..FileTally::default() };
-        // A replay would print both runs.
-        let reason = Unrecordable::ChangedDuringRun(conflict.path);
-        self.each_watcher(|watcher| watcher.mark_unrecordable(reason.clone()));
+        // The second run gives these reasons again.
+        self.store.collect(|_| true);
+        self.store.uncached.retain(|(name, _)| !self.files.notes.contains_key(name));
         let plugin = suite.plugin.map(Plugin::restarted);
         let again = Suite { plugin, must_run: true, ..Suite::new(suite.runner, suite.settings) };
         self.files.suites.insert(self.current, Suite { stage: Stage::Starting, ..again });

@@ -361,7 +361,8 @@ impl Parts<'_, '_> {
             Objection::Shuffled => Unrecordable::NoPart(NoPart::Shuffled),
         });
         // Another thread of the runner may have started a process at the same moment.
-        let objection = objection.or((pids.first() != Some(&pid)).then_some(Unrecordable::NotObserved));
+        let objection =
+            objection.or((pids.first() != Some(&pid)).then_some(Unrecordable::NotObserved));
         if let Some(running) = self.running.get_mut(&worker) {
             running.with(|watcher| {
                 watcher.take_modules(&sources, &compiled, code);

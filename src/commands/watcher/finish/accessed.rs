@@ -111,6 +111,13 @@ impl Watcher<'_> {
         {
             return Some(relocated);
         }
+        if !is_output
+            && it.exposure == Exposure::Content
+            && self.of_test_file.package_scopes.contains(path)
+            && path.is_file()
+        {
+            return Some(Input::at(Kind::PackageScope, path, dirs).now(dirs));
+        }
         let (kind, fingerprint) =
             match if is_output { self.exposure_of_output(path, it) } else { it.exposure } {
                 Exposure::Nothing => return None,

@@ -4,22 +4,27 @@
 "use strict";
 
 const { readFileSync, realpathSync } = require("node:fs");
-const { SOURCE_MAP, digest } = require("./portable.cjs");
+const { SOURCE_MAP, digest, pack } = require("./portable.cjs");
 
 const REQUESTS = new Set(["fetch", "resolve", "resolveSnapshotPath"]);
+/** The reports whose arguments are only paths. */
+const REPORTS_OF_PATHS = new Set(["ensureModuleGraphEntry", "onTestModuleDependencies"]);
 const REPORTS = new Set([
-  "ensureModuleGraphEntry",
   "onAfterSuiteRun",
   "onAsyncLeaks",
   "onCollected",
   "onQueued",
   "onTaskArtifactRecord",
   "onTaskUpdate",
-  "onTestModuleDependencies",
   "onUserConsoleLog",
   "snapshotSaved",
 ]);
 
+/**
+ * The fields of a recording that hold paths. Elsewhere, as in the title `GET /app/list`, the path of
+ * the checkout may be there by chance. It stays, and so ties the answer to that checkout.
+ */
+const PATH_FIELDS = new Set(["filepath", "importDurations", "paths", "requests"]);
 const UPPER_CASE_WORD = /\b[A-Z_][A-Z\d_]*\b/;
 /** vitest's own notes on a module in a file. They have the checkout's path in Base64. */
 const CACHE_NOTE = /\n\/\/# vitestCache=[\w+/=]*/;
@@ -45,9 +50,11 @@ function digestOfReply(reply, code = codeOf(reply)) {
 /** Collects the dialogue of a worker that runs. */
 class Recording {
   /** In their order, each with the hash of its reply. */
-  requests = [];
-  /** The reports, and what the worker wrote to its standard streams. */
-  events = [];
+  #requests = [];
+  /** The reports, and the ranges of `#printed` between them. */
+  #events = [];
+  /** Each stream is one text, so that a secret is found however it was written. */
+  #printed = { stdout: "", stderr: "" };
   /** The files that modules were made from, and the temporary files that hold these modules. */
   sources = new Set();
   compiled = new Set();
@@ -62,11 +69,13 @@ class Recording {
   onCall({ m: method, a: args, i: id }) {
     if (REQUESTS.has(method)) {
       const request = { method, args };
-      this.requests.push(request);
+      this.#requests.push(request);
       this.#unanswered.set(id, request);
+    } else if (REPORTS_OF_PATHS.has(method)) {
+      this.#events.push({ method, paths: structuredClone(args) });
     } else if (REPORTS.has(method)) {
       // The main process adds to these values.
-      this.events.push({ method, args: structuredClone(args) });
+      this.#events.push({ method, args: structuredClone(args) });
       this.#onReport(method, args);
     } else if (method === "onUnhandledError") {
       this.#hasError = true;
@@ -90,6 +99,18 @@ class Recording {
     } catch {
       this.objection ??= "cutShort";
     }
+  }
+
+  onOutput(stream, text) {
+    const start = this.#printed[stream].length;
+    this.#printed[stream] += text;
+    this.#events.push({ stream, start, end: start + text.length });
+  }
+
+  /** What a replay needs. */
+  pack() {
+    const recorded = { requests: this.#requests, events: this.#events, printed: this.#printed };
+    return pack(recorded, PATH_FIELDS);
   }
 
   onError() {

@@ -11,42 +11,46 @@ const PLACEHOLDER = "<evalmesh:project>";
 const ROOT = new RegExp(`${root.replace(/[^\w/]/g, "\\$&")}(?![\\w+@.-])`, "g");
 const SOURCE_MAP = /(sourceMappingURL=data:application\/json[^,\n]*;base64,)([\w+/=]+)/g;
 
-/** A copy of a value, as another process would receive it, with each of its texts changed. */
-function mapTexts(value, change) {
+/**
+ * A copy of a value, as another process would receive it, with its texts changed: all, or those at
+ * any depth below the `fields` with these names.
+ */
+function mapTexts(value, change, fields) {
   const seen = new Set();
-  const visit = (item) => {
-    if (typeof item === "string") return change(item);
+  const visit = (item, isChanged) => {
+    if (typeof item === "string") return isChanged ? change(item) : item;
     if (typeof item !== "object" || item === null || seen.has(item)) return item;
     seen.add(item);
     if (item instanceof Map || item instanceof Set) {
-      const entries = [...item.entries()].map((entry) => entry.map(visit));
+      const entries = [...item.entries()].map((entry) => visit(entry, isChanged));
       item.clear();
       for (const [key, entry] of entries) {
         if (item instanceof Map) item.set(key, entry);
         else item.add(key);
       }
     } else if (Array.isArray(item)) {
-      item.forEach((entry, index) => (item[index] = visit(entry)));
+      item.forEach((entry, index) => (item[index] = visit(entry, isChanged)));
     } else if (!ArrayBuffer.isView(item) && !(item instanceof String)) {
       const entries = Object.entries(item);
       // All are set anew, to keep their order.
       for (const [key] of entries) delete item[key];
       for (const [key, entry] of entries) {
-        const property = { value: visit(entry), enumerable: true, configurable: true };
-        Object.defineProperty(item, change(key), { ...property, writable: true });
+        const value = visit(entry, isChanged || fields.has(key));
+        const property = { value, enumerable: true, configurable: true, writable: true };
+        Object.defineProperty(item, visit(key, isChanged), property);
       }
     }
     return item;
   };
-  return visit(v8.deserialize(v8.serialize(value)));
+  return visit(v8.deserialize(v8.serialize(value)), fields === undefined);
 }
 
 function withoutRoot(text) {
   return root === "/" ? text : text.replace(ROOT, PLACEHOLDER);
 }
 
-function pack(value) {
-  return v8.serialize(mapTexts(value, withoutRoot)).toString("base64");
+function pack(value, fields) {
+  return v8.serialize(mapTexts(value, withoutRoot, fields)).toString("base64");
 }
 
 function unpack(packed) {

@@ -140,7 +140,7 @@ class TestFile extends EventEmitter {
         const difference = await this.#firstDifference(recorded.requests);
         if (!this.#isKilled) reply = tell("checked", { id, difference });
       } else if (reply.order === "replay") {
-        return this.#replay(recorded.events);
+        return this.#replay(recorded);
       } else {
         // After the order `run`, the observer takes the next new process for the worker.
         if (reply.order === "run") this.#recording = new Recording();
@@ -160,12 +160,14 @@ class TestFile extends EventEmitter {
       run: { ...context, workerId: undefined },
       umask: process.umask(),
     };
-    const env = Object.entries(this.#options.env).filter(([, value]) => value !== undefined);
+    // The worker sets these itself.
+    const ids = { VITEST_POOL_ID: this.#start.poolId, VITEST_WORKER_ID: context.workerId };
+    const env = Object.entries({ ...this.#options.env, ...ids });
     return {
       file: context.files[0].filepath,
       project: config.name ?? "",
       argv: [process.execPath, ...this.#options.execArgv, this.#script],
-      env: env.map(([name, value]) => [name, String(value)]),
+      env: env.filter(([, value]) => value !== undefined).map((entry) => entry.map(String)),
       cwd: process.cwd(),
       settings: pack(settings),
     };
@@ -192,15 +194,15 @@ class TestFile extends EventEmitter {
     return undefined;
   }
 
-  async #replay(events) {
+  async #replay({ events, printed }) {
     this.#isReplayed = true;
-    for (const { method, args, stream, text } of events) {
+    for (const { method, args, paths, stream, start, end } of events) {
       if (this.#isKilled) return;
       if (stream) {
-        this[stream].write(text);
+        this[stream].write(printed[stream].slice(start, end));
         continue;
       }
-      const { e: error } = await this.#call(method, args);
+      const { e: error } = await this.#call(method, args ?? paths);
       // A reporter has thrown it.
       if (error !== undefined) await this.#call("onUnhandledError", [error, "Unhandled Error"]);
     }
@@ -218,7 +220,7 @@ class TestFile extends EventEmitter {
       child[stream]?.pipe(this[stream]);
       const decoder = new TextDecoder();
       child[stream]?.on("data", (bytes) => {
-        this.#recording?.events.push({ stream, text: decoder.decode(bytes, { stream: true }) });
+        this.#recording?.onOutput(stream, decoder.decode(bytes, { stream: true }));
       });
     }
     const closed = new Promise((resolve) => child.once("close", resolve));
@@ -269,14 +271,14 @@ class TestFile extends EventEmitter {
 
   #report(recording) {
     recording.finish();
-    const { requests, events, objection } = recording;
+    const { objection } = recording;
     const hasFailed = recording.hasFailed() || !this.#hasStopped;
     tell("end", {
       id: this.#id,
       pid: this.#child.pid,
       hasFailed,
       objection,
-      dialogue: hasFailed || objection ? "" : pack({ requests, events }),
+      dialogue: hasFailed || objection ? "" : recording.pack(),
       sources: [...recording.sources],
       compiled: [...recording.compiled],
       code: [...recording.code].join("\n").toWellFormed(),
