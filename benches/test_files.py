@@ -101,13 +101,14 @@ def play(bench: Bench, options: argparse.Namespace) -> bool:
     states = bench.edits(options.edit) if options.edit else bench.commits(options.commits)
     next(states)
     bench.ours()
-    ours, bare, changed = [], [], []
+    ours, bare, changed, beside_changed = [], [], [], []
     is_right = True
     for index, (name, since) in enumerate(states):
         ours.append(bench.ours())
         line = f"{name}: {ours[-1].wall:.1f} s, ran and cached {ours[-1].counts()}"
         line += f", status {ours[-1].status}"
-        if options.changed:
+        if options.changed_every and index % options.changed_every == 0:
+            beside_changed.append(ours[-1])
             changed.append(bench.run(bench.command + since))
             line += f"; --changed {changed[-1].wall:.1f} s"
         if index % options.bare_every == 0:
@@ -115,8 +116,10 @@ def play(bench: Bench, options: argparse.Namespace) -> bool:
             is_right &= bare[-1].status == ours[-1].status
             line += f"; bare {bare[-1].wall:.1f} s, status {bare[-1].status}"
         print(line, flush=True)
-    for name, runs in [("bare", bare), ("evalmesh", ours), ("vitest --changed", changed)]:
-        summary(name, runs, bare)
+    summary("bare", bare, bare)
+    summary("evalmesh", ours, bare)
+    summary("vitest --changed", changed, bare)
+    summary("evalmesh in the same states", beside_changed, bare)
     return is_right
 
 
@@ -136,7 +139,7 @@ def main() -> int:
     parser.add_argument("checkout", type=Path)
     parser.add_argument("--commits", type=int, default=50)
     parser.add_argument("--edit", metavar="PATTERN", help="edit these files instead, as in 'src/*.ts'")
-    parser.add_argument("--changed", action="store_true", help="also time `vitest --changed`")
+    parser.add_argument("--changed-every", type=int, metavar="N", help="time `vitest --changed`")
     parser.add_argument("--bare-every", type=int, default=1, metavar="N")
     parser.add_argument("--cold-rounds", type=int, default=3, metavar="N")
     parser.add_argument("command", nargs="+")

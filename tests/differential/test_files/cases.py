@@ -273,7 +273,8 @@ class WithVitest(AnyRunner, Project):
         self.write({"node_modules/.vite/it": ""})
         self.expect(1, 0, "test/bundle")
         self.prepare("rm node_modules/.vite/it")
-        self.touch("test/pieces.test.js")
+        # The whole command trusts that cache, so it needs another reason to run.
+        self.write({"test/new": ""})
         self.expect(1, 0, "test/bundle", status=1)
         done = self.expect(1, 0, "test/pieces", API_TOKEN="made-up-1234")
         self.assertIn("`pieces.test.js`: the value of API_TOKEN", done.stderr)
