@@ -134,11 +134,12 @@ def run_all_files(bench: Bench, rounds: int) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("evalmesh", type=Path)
     parser.add_argument("checkout", type=Path)
     parser.add_argument("--commits", type=int, default=50)
-    parser.add_argument("--edit", metavar="PATTERN", help="edit these files instead, as in 'src/*.ts'")
+    parser.add_argument("--edit", metavar="PATTERN", help="edit these files instead of commits")
     parser.add_argument("--changed-every", type=int, metavar="N", help="time `vitest --changed`")
     parser.add_argument("--bare-every", type=int, default=1, metavar="N")
     parser.add_argument("--cold-rounds", type=int, default=3, metavar="N")

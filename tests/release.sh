@@ -15,6 +15,7 @@
 #   systemd   runs the units of `evalmesh service` under systemd; needs root
 #   systems   type-checks for macOS and Windows; needs micromamba
 #   parts     sequences of edits in C, C++ and Rust projects: tests/differential/parts.py
+#   files     300 planted faults each for the test files of `node --test` and vitest
 #   iroh      compiles the benchmark that compares with iroh-blobs
 #
 # All builds are debug builds in one target directory, so they share their dependencies.
@@ -23,7 +24,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-steps=(package git fleet default monitors binaries systemd systems parts iroh)
+steps=(package git fleet default monitors binaries systemd systems parts files iroh)
 released=(c804c23 490660e6) # the oldest first
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
@@ -154,6 +155,13 @@ step_parts() {
     local program
     program=$(binary)
     EVALMESH=$program tests/differential/parts.py
+}
+
+step_files() {
+    local program
+    program=$(binary)
+    EVALMESH=$program tests/differential/test_files/run.sh faults node
+    EVALMESH=$program tests/differential/test_files/run.sh faults vitest
 }
 
 step_iroh() {

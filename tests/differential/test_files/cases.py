@@ -111,7 +111,7 @@ class WithNode(AnyRunner, Project):
             **{"out/keep": ""}))
         one_by_one = "--test-concurrency=1 test/"
         first = self.expect(6, 0, one_by_one)
-        self.assertIn("part not cached: `writer.test.js`: it changes x", first.stderr.replace("out/", ""))
+        self.assertIn("part not cached: `writer.test.js`: it changes out/x", first.stderr)
         self.touch("a.js")
         second = self.expect(3, 3, one_by_one)
         for name in ["own-port", "scratch"]:
@@ -147,7 +147,8 @@ class WithNode(AnyRunner, Project):
     def test_a_peer_gets_the_files_unless_they_are_local_or_not_accepted(self):
         self.project(self.pair())
         first, second = ({"EVALMESH_DATA": self.enterContext(data_directory())} for _ in "12")
-        self.prepare(f'"$EVALMESH" invite | "$EVALMESH" join --data {second["EVALMESH_DATA"]}', **first)
+        join = f'"$EVALMESH" join --data {second["EVALMESH_DATA"]}'
+        self.prepare(f'"$EVALMESH" invite | {join}', **first)
         self.expect(2, 0, before="--local", **first)
         self.touch("a.js")
         self.expect(2, 0, **second)
@@ -213,7 +214,8 @@ class WithNode(AnyRunner, Project):
         def script(editor):
             return {"ci": f"#!/bin/sh\nexport EDITOR={editor}\nexec {self.runner.command}\n"}
 
-        self.project(script("ed") | self.source("a", "assert.equal(it, 'ed')", "import it from 'it'"))
+        test = self.source("a", "assert.equal(it, 'ed')", "import it from 'it'")
+        self.project(script("ed") | test)
         self.write({"node_modules/it/index.js": "module.exports = process.env.EDITOR"})
         self.passes("./ci")
         self.write(script("nano"))
@@ -254,7 +256,7 @@ class WithVitest(AnyRunner, Project):
             done = self.passes(f"{self.runner.command} {option}")
             self.assertIsNone(counts(done), done)
             self.assertIn(f"all test files run: {why}", done.stderr)
-        self.write({"evalmesh.toml": "", "package.json": '{ "devDependencies": { "vitest": "*" } }'})
+        self.write({"evalmesh.toml": "", "package.json": '{ "dependencies": { "vitest": "*" } }'})
         self.assertIn("needs `test_files = true`", self.passes(self.runner.command).stderr)
         self.prepare('"$EVALMESH" init')
         self.assertIn("\n# test_files = true\n", self.read("evalmesh.toml"))
@@ -290,10 +292,11 @@ class WithVitest(AnyRunner, Project):
 
     def test_luck_and_leftovers_are_not_cached(self):
         head = "import { describe } from 'vitest'; import { spawn } from 'node:child_process'"
+        shuffled = "\ndescribe.shuffle('any', () => test('x', () => {}))"
         self.project({
             **self.source("retried", "", "let tries = 0\n"
                           "test('twice', { retry: 1 }, () => assert(++tries > 1))"),
-            **self.source("shuffled", "", head + "\ndescribe.shuffle('any', () => test('x', () => {}))"),
+            **self.source("shuffled", "", head + shuffled),
             **self.source("daemon", "spawn('sleep', ['2'], { stdio: 'ignore' }).unref()", head),
         })
         done = self.expect(3, 0)

@@ -64,7 +64,8 @@ def of_any_runner(it):
     yield Dependency("variable", "ambient", head=f"import ambient from '../src/env-{it}.js'",
                      files={f"src/env-{it}.js": module(f"Number(process.env.{ambient} ?? 1)")},
                      variable=ambient)
-    yield edited("dynamic import", f"(await import(/* @vite-ignore */ '../lazy/' + '{it}.js')).default",
+    yield edited("dynamic import",
+                 f"(await import(/* @vite-ignore */ '../lazy/' + '{it}.js')).default",
                  f"lazy/{it}.js", module)
     yield Dependency("dynamic import", f"await import(/* @vite-ignore */ '../lazy/no-' + '{it}.js')"
                      ".then(() => 0, () => 1)", fault={f"lazy/no-{it}.js": module("BAD")})
@@ -100,7 +101,8 @@ def of_vitest(it):
                      {f"src/__mocks__/mock-{it}.js": module("BAD")})
     yield Dependency("dynamic import", f"Object.keys(import.meta.glob('../all/{it}/*.js')).length",
                      {f"all/{it}/one.js": ""}, fault={f"all/{it}/BAD.js": ""})
-    yield edited("data", "Number(raw)", f"data/{it}.raw", str, f"import raw from '../data/{it}.raw?raw'")
+    yield edited("data", "Number(raw)", f"data/{it}.raw", str,
+                 f"import raw from '../data/{it}.raw?raw'")
     yield edited("snapshot", "(expect(1).toMatchSnapshot(), 1)",
                  f"test/__snapshots__/{it}.test.js.snap",
                  lambda value: f"// Vitest Snapshot v1\n\nexports[`{it} 1`] = `{value}`;\n")
@@ -108,7 +110,8 @@ def of_vitest(it):
     yield edited("configuration", "virtual", f"config/virtual-{it}", str,
                  f"import virtual from 'virtual:{it}'")
     yield Dependency("configuration", "aliased", head=f"import aliased from '@alias-{it}'",
-                     files={f"config/alias-{it}": "one", "src/one.js": module(1), "src/two.js": module(2)},
+                     files={f"config/alias-{it}": "one", "src/one.js": module(1),
+                            "src/two.js": module(2)},
                      fault={f"config/alias-{it}": "two"})
     yield edited("configuration", "typed", f"typed-{it}/tsconfig.json",
                  lambda value: json.dumps({"compilerOptions": {
@@ -134,11 +137,14 @@ const read = (name) => fs.readFileSync(`config/${{name}}`, 'utf8')
 const each = (entry) => Object.fromEntries({FILES}.map(entry))
 export default {{
   define: each((it) => [`DEFINED_${{it.toUpperCase()}}`, read(`define-${{it}}`)]),
-  resolve: {{ alias: each((it) => [`@alias-${{it}}`, path.resolve(`src/${{read(`alias-${{it}}`)}}.js`)]) }},
+  resolve: {{
+    alias: each((it) => [`@alias-${{it}}`, path.resolve(`src/${{read(`alias-${{it}}`)}}.js`)]),
+  }},
   plugins: [{{
     name: 'virtual',
     resolveId: (id) => id.startsWith('virtual:') ? `\\0${{id}}` : null,
-    load: (id) => id.startsWith('\\0virtual:') ? `export default ${{read(`virtual-${{id.at(-1)}}`)}}` : null,
+    load: (id) => id.startsWith('\\0virtual:')
+      ? `export default ${{read(`virtual-${{id.at(-1)}}`)}}` : null,
   }}],
   test: {{ setupFiles: 'setup/index.js', globalSetup: 'setup/global.js', fsModuleCache: false }},
 }}
@@ -161,13 +167,13 @@ class Trials(Project):
             self.good |= self.source(it, body, "\n".join(heads))
             for dependency in dependencies:
                 self.good |= dependency.files
-        installed = {name: self.good[name] for name in self.good if name.startswith("node_modules/")}
-        self.project({name: self.good[name] for name in self.good if name not in installed})
-        self.write(installed)
+        self.project({name: it for name, it in self.good.items() if "node_modules" not in name})
+        self.write(self.good)
         self.prepare("git -c user.name=x -c user.email=x@example.invalid commit --quiet -m good")
         self.command = f"{runner.command} {runner.junit}"
         if runner is Node:
-            self.command += " --import ./setup/index.js" + "".join(f" --env-file={it}.env" for it in FILES)
+            self.command += " --import ./setup/index.js"
+            self.command += "".join(f" --env-file={it}.env" for it in FILES)
             self.command += "".join(f" test/{it}.test.js" for it in FILES)
 
     def change(self, files):

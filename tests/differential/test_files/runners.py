@@ -3,7 +3,7 @@
 import os
 import re
 import shlex
-import xml.etree.ElementTree as ElementTree
+from xml.etree import ElementTree
 
 from exact.support import Case
 
@@ -13,19 +13,19 @@ class Node:
     command = "node --test --test-concurrency=2"
     junit = "--test-reporter=junit --test-reporter-destination=../junit.xml"
     import_test = "import { test } from 'node:test'"
-    files = {"evalmesh.toml": ""}
+    settings = ""
 
 
 class Vitest:
     command = "node_modules/.bin/vitest run --maxWorkers=2"
     junit = "--reporter=junit --outputFile=../junit.xml"
     import_test = "import { expect, inject, test, vi } from 'vitest'"
-    files = {"evalmesh.toml": "test_files = true\n"}
+    settings = "test_files = true\n"
 
 
 def counts(outcome):
     """How many test files ran, and how many were cached."""
-    found = re.search(r"^evalmesh: test files: (\d+) ran, (\d+) cached", outcome.stderr, re.M)
+    found = re.search(r"evalmesh: test files: (\d+) ran, (\d+) cached", outcome.stderr)
     return (int(found[1]), int(found[2])) if found else None
 
 
@@ -53,7 +53,7 @@ class Project(Case):
 
     def project(self, files, name="first"):
         ignored = {".gitignore": "/node_modules\n", "package.json": '{ "type": "module" }\n'}
-        self.checkout(ignored | self.runner.files | files, name)
+        self.checkout(ignored | {"evalmesh.toml": self.runner.settings} | files, name)
         if self.runner is Vitest:
             self.prepare(f"cp -a {shlex.quote(os.environ['VITEST_MODULES'])} node_modules")
 

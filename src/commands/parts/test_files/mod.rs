@@ -171,7 +171,7 @@ impl Member {
     }
 }
 
-impl<'a> Parts<'a, '_> {
+impl Parts<'_, '_> {
     /// Gives the process that was just announced its role in a suite.
     pub(super) fn place_in_suite(&mut self, process: &Process) {
         let (number, dirs) = (self.current, &self.question.dirs);

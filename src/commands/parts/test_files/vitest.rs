@@ -366,7 +366,9 @@ impl Parts<'_, '_> {
         if let Some(running) = self.running.get_mut(&worker) {
             running.with(|watcher| {
                 watcher.take_modules(&sources, &compiled, code);
-                objection.into_iter().for_each(|why| watcher.mark_unrecordable(why));
+                if let Some(why) = objection {
+                    watcher.mark_unrecordable(why);
+                }
             });
         }
         let output = BASE64_STANDARD.decode(dialogue).ok();

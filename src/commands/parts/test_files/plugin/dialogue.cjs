@@ -21,8 +21,8 @@ const REPORTS = new Set([
 ]);
 
 /**
- * The fields of a recording that hold paths. Elsewhere, as in the title `GET /app/list`, the path of
- * the checkout may be there by chance. It stays, and so ties the answer to that checkout.
+ * The fields of a recording that hold paths. Elsewhere, as in the title `GET /app/list`, the path
+ * of the checkout may be there by chance. It stays, and so ties the answer to that checkout.
  */
 const PATH_FIELDS = new Set(["filepath", "importDurations", "paths", "requests"]);
 const UPPER_CASE_WORD = /\b[A-Z_][A-Z\d_]*\b/;
