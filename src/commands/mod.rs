@@ -393,7 +393,9 @@ pub(crate) async fn forget(
         Box::pin(Cache::end_unseen_passes(&caches)).await;
     }
     // After an edit, or if one file is not cached, the command has no answer that names them.
-    all.extend(caches[0].retract_parts(Notes::read(&history, question).answers()).await?);
+    for cache in caches.iter() {
+        all.extend(cache.retract_parts(Notes::read(&history, cache.question).answers()).await?);
+    }
     Ok(flaky.unwrap_or(Forgotten::Answers(all)))
 }
 

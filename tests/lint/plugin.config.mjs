@@ -2,10 +2,7 @@
 
 import dashboard from "./dashboard.config.mjs";
 
-const NODE = [
-  "Buffer", "TextDecoder", "__dirname", "__filename", "clearTimeout", "process", "setImmediate",
-  "structuredClone",
-];
+const NODE = ["Buffer", "__dirname", "__filename", "clearTimeout", "process", "setImmediate"];
 
 export default [
   ...dashboard,

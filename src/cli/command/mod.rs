@@ -382,6 +382,10 @@ fn report(
         note!("evalmesh: {}", one_line(line));
     }
     let files = &outcome.parts.files;
+    if let Some(path) = &files.late_conflict {
+        let what = format!("another runner has changed {path}, which a cached test file reads");
+        note!("evalmesh: warning: {}; run this again", one_line(&what));
+    }
     let mut lines = text::test_files(files, verbosity == Verbosity::Asked);
     if !is_verbose {
         // The runner's report does not tell replayed files from others.

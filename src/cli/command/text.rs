@@ -76,7 +76,7 @@ pub(super) fn parts(tally: &Tally, is_asked: bool) -> Vec<String> {
 
 /// The lines about the test files of a command. The counts come last.
 pub(super) fn test_files(tally: &FileTally, is_asked: bool) -> Vec<String> {
-    let FileTally { ran, cached, saved, all_ran } = tally;
+    let FileTally { ran, cached, saved, all_ran, .. } = tally;
     let is_routine = |why| matches!(why, &AllFilesRun::NotAsked | &AllFilesRun::NoProcess);
     let reasons = all_ran.iter().filter(|why| is_asked || !is_routine(why));
     let mut lines: Vec<_> = reasons.map(|why| format!("all test files run: {why}")).collect();

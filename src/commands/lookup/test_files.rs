@@ -50,10 +50,13 @@ impl Notes {
         all.into_iter().find(|(other, _)| *other == key).map(|(_, it)| it).unwrap_or_default()
     }
 
-    pub(crate) fn write(self, history: &History, command: &Question) {
-        let (mut all, key): (AllNotes, _) = (history.test_files(), command.key());
-        all.retain(|(other, _)| *other != key);
-        all.insert(0, (key, self));
+    /// Saves them for the commands with these keys.
+    pub(crate) fn write(self, history: &History, keys: impl Iterator<Item = Digest>) {
+        let mut all: AllNotes = history.test_files();
+        for key in keys {
+            all.retain(|(other, _)| *other != key);
+            all.insert(0, (key, self.clone()));
+        }
         all.truncate(MAX_COMMANDS);
         history.save_test_files(&all);
     }

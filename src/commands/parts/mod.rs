@@ -332,7 +332,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         let saved = manifest.cost.as_found.saturating_sub(lookup.started.elapsed());
         if let Some(file) = question.test_file() {
             self.files.note_hit(&file.name, part.as_ref().and_then(|it| it.answer), saved);
-            self.add_inputs_of_file(&used.inputs, true);
+            self.add_replay_of_file(&used.inputs, &manifest);
             self.leave_suite();
         } else {
             self.tally.cached += 1;
@@ -452,7 +452,8 @@ impl<'a, 'w> Parts<'a, 'w> {
         let End { code, has_crashed, .. } = end;
         let inner = self.parts_within(&running);
         let is_compared = code != Some(0) || !question.is_implicit();
-        let read = if is_compared { running.with(|it| it.inputs_seen()) } else { None };
+        let read =
+            if is_compared || is_test_file { running.with(|it| it.inputs_seen()) } else { None };
         let has_flaky_part = !question.is_implicit() && self.store.flaky > running.flaky_before;
         let unfit = Unrecordable::of_comparable(has_crashed, has_flaky_part);
         let outer = self.processes[self.current].parts.iter().map(|(part, _)| *part);
@@ -466,7 +467,7 @@ impl<'a, 'w> Parts<'a, 'w> {
                 let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());
                 self.each_watcher(|watcher| watcher.adopt_conditions(kind, inputs()));
                 if is_test_file {
-                    self.add_inputs_of_file(&answer.inputs, false);
+                    self.add_inputs_of_file(&answer.inputs, None);
                 }
                 let ending = Ending::Answered(Box::new(Answer { unfit, ..answer }));
                 return self.store.record(question, running.before, ending, outer, hold);
@@ -474,7 +475,10 @@ impl<'a, 'w> Parts<'a, 'w> {
             Err(reason) => (reason, None),
         };
         self.store.decline(question.label(), reason.clone());
-        let ending = match read {
+        if let Some(read) = read.as_ref().filter(|_| is_test_file) {
+            self.add_inputs_of_file(read, Some(&reason));
+        }
+        let ending = match read.filter(|_| is_compared) {
             Some(read) if code == Some(0) => Ending::Passed(read),
             // A signal counts too, since a script may have ended a test that hung.
             Some(read) => {

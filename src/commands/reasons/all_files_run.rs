@@ -34,6 +34,8 @@ pub(crate) enum AllFilesRun {
     #[error("one file changes {0}, which another one reads")]
     #[serde(skip)]
     Conflict(String),
+    #[error("the plugin of evalmesh cannot read the settings or the modules of a worker")]
+    Unreadable,
     #[error("it leads a process group")]
     GroupLeader,
     #[error(transparent)]

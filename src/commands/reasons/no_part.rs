@@ -37,6 +37,8 @@ pub(crate) enum NoPart {
     UnknownOutput,
     #[error("vitest compiles its modules differently each time")]
     UnsteadyModules,
+    #[error("it imports a module that it has written")]
+    OwnModule,
     #[error("a test attaches a file")]
     Attachment,
     #[error("a test passed only when it was tried again")]

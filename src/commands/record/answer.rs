@@ -71,6 +71,8 @@ pub(crate) struct Manifest {
     /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
     ended_at: SystemTime,
     pub(crate) tools: OfTools,
+    /// See [`Observed::temporary_paths`].
+    pub(crate) temporary_paths: Vec<Bytes>,
     /// Set when the answer is committed.
     start: Start,
 }
@@ -154,6 +156,7 @@ impl Answer {
             parts: observed.parts,
             is_replayable: observed.always_runs.is_none(),
             ended_at: run.end,
+            temporary_paths: observed.temporary_paths,
             start: Start::default(),
             tools: OfTools {
                 variables: observed.tool_variables,

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use foldhash::fast::RandomState;
 use memchr::memmem;
 
+use super::secrets::{self, MIN_VALUE_LEN};
 use crate::commands::config::part::{Part, PartKind, PartRule};
 use crate::commands::key::input;
 use crate::commands::key::input::{
@@ -28,10 +29,7 @@ use crate::commands::watcher::Observed;
 use crate::commands::watcher::output::Printed;
 use crate::commands::workspace::git::is_setting;
 use crate::memo::state::BaseDirs;
-use crate::node::bucket_calls::BUCKET_KEY_VAR;
 
-/// Any text may contain a shorter value by chance.
-const MIN_VALUE_LEN: usize = 6;
 /// Any program may contain a shorter name by chance.
 const MIN_NAME_LEN: usize = 4;
 /// Any file may contain a shorter word by chance.
@@ -83,7 +81,7 @@ pub(crate) fn find(
     }
     let streams = printed.streams.iter().map(|stream| &stream[..]);
     let shared: Vec<_> = streams.chain(written.iter().copied()).chain([line.as_bytes()]).collect();
-    reject_secrets(question, &shared)?;
+    secrets::reject(question, observed, &shared)?;
 
     let mut names = Names::new(question, observed);
     // The key lacks the workspace's path, so a path in an argument does not explain its name.
@@ -323,8 +321,11 @@ impl<'a> Names<'a> {
     fn add_variables(&mut self, text: &[u8]) {
         let project = &self.question.project;
         let words: BTreeSet<_> = variables::upper_case_words(text).collect();
+        // The command depends on the script that has made such a `PATH`, but the file does not.
+        let has_own_path = self.question.test_file().is_some_and(|it| !it.own_path.is_empty());
         let counts = |name: &&str| {
-            (project.profiles().is_ambient(name) || *name == "PATH" && examines_path(text))
+            (project.profiles().is_ambient(name)
+                || *name == "PATH" && (has_own_path || examines_path(text)))
                 && project.passes(name.as_ref())
         };
         self.variables.extend(words.into_iter().filter(counts).map(str::to_owned));
@@ -504,33 +505,6 @@ fn values_in(question: &Question, texts: &[&[u8]]) -> Vec<Input> {
             .extend(occurs(short.unwrap_or(&value), true).then(|| Input::new(Kind::Machine, name)));
     }
     found
-}
-
-/// Answers are shared with other machines, so they must not contain the value of a variable such as
-/// `API_TOKEN`.
-fn reject_secrets(question: &Question, texts: &[&[u8]]) -> Result<(), Unrecordable> {
-    // A value that the command does not get may reach it in an argument, a file or another
-    // variable.
-    let of_process: Vec<_> = std::env::vars_os().collect();
-    let all: BTreeSet<_> = question.env.iter().chain(&of_process).collect();
-    let mut secrets =
-        all.into_iter().filter(|(name, _)| variables::is_secret(name) || name == BUCKET_KEY_VAR);
-    let occurs = |form: &Vec<u8>| texts.iter().any(|text| memmem::find(text, form).is_some());
-    let leaked = secrets.find(|(_, value)| {
-        value.len() >= MIN_VALUE_LEN && encodings(value, question).iter().any(occurs)
-    });
-    leaked.map_or(Ok(()), |(name, _)| Err(Unrecordable::Secret(name.display().to_string())))
-}
-
-/// The forms in which a value may be recorded. V8 serializes the texts of a test file's events as
-/// Latin-1 or UTF-16.
-fn encodings(value: &OsStr, question: &Question) -> Vec<Vec<u8>> {
-    let mut forms = vec![value.as_encoded_bytes().to_owned()];
-    if let Some(text) = value.to_str().filter(|_| question.test_file().is_some()) {
-        forms.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
-        forms.extend(text.chars().map(u8::try_from).collect::<Result<Vec<_>, _>>());
-    }
-    forms
 }
 
 #[cfg(test)]

@@ -4,4 +4,5 @@ pub(super) mod answer;
 pub(super) mod files;
 pub(super) mod mentions;
 pub(super) mod restore;
+mod secrets;
 pub(super) mod wrapping;

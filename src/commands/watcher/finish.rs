@@ -80,6 +80,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) former_texts: FormerTexts,
     /// The code and the settings that a test file has got from its runner.
     pub(in crate::commands) served_code: Vec<u8>,
+    /// The portable names of the paths that a test file has made and removed again.
+    pub(in crate::commands) temporary_paths: Vec<bytes::Bytes>,
     /// The files of which only the type counts, unless the project's code names them or has one of
     /// the `measuring_words`.
     pub(in crate::commands) probed: Vec<PathBuf>,
@@ -153,7 +155,9 @@ impl Watcher<'_> {
         inputs.extend(self.other_inputs.clone());
         inputs.extend(self.expected_in_caches());
         inputs.extend(self.time_orders());
-        inputs.extend(self.free_temporary_paths());
+        let temporary = self.free_temporary_paths();
+        let temporary_paths = temporary.keys().map(|input| input.name.clone()).collect();
+        inputs.extend(temporary);
         self.add_surroundings(&mut inputs);
         self.loosen_lock_files(&mut inputs, &mut changes);
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
@@ -197,6 +201,7 @@ impl Watcher<'_> {
             read_outside,
             former_texts: std::mem::take(&mut self.former_texts),
             served_code: std::mem::take(&mut self.of_test_file.served_code),
+            temporary_paths,
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),

@@ -81,6 +81,10 @@ impl Watcher<'_> {
         for path in compiled {
             self.accessed.remove(path);
         }
+        // A lookup would ask for it before it exists, and vitest remembers that it was missing.
+        if sources.iter().any(|path| self.is_changed(path)) {
+            self.mark_unrecordable(Unrecordable::NoPart(NoPart::OwnModule));
+        }
         // A virtual module has an id in the place of a path.
         for path in sources.iter().filter(|path| path.is_absolute() && path.is_file()) {
             self.on_access(path, Access::Read);

@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixStream;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, OFlags, fcntl_getfl, fstat, fstatvfs, makedev, tell as position};
@@ -193,7 +194,7 @@ impl Stream {
         if !is_shared && let Some(file) = OutputFile::new(channel, real)? {
             return Ok(Self { file: Some(file), ..Self::direct(real)? });
         }
-        let (relay, child_fd) = open_capture(real)?;
+        let (relay, child_fd) = open_capture(real, is_shared)?;
         let modes = tcgetattr(&relay.from).ok().map(|it| it.local_modes);
         let captured = Captured {
             channel,
@@ -238,9 +239,16 @@ fn is_same_file(one: BorrowedFd<'_>, other: BorrowedFd<'_>) -> bool {
 
 /// Opens a pseudoterminal if `real` is a terminal, otherwise a pipe. Returns our end, paired with
 /// `real` in a `Relay`, and the command's end.
-fn open_capture(real: BorrowedFd<'_>) -> io::Result<(Relay, OwnedFd)> {
+fn open_capture(real: BorrowedFd<'_>, is_of_stand_in: bool) -> io::Result<(Relay, OwnedFd)> {
     let is_terminal = real.is_terminal();
-    let (from, child_fd) =
-        if is_terminal { sys::open_pty_like(real)? } else { pipe_with(PipeFlags::CLOEXEC)? };
+    let (from, child_fd) = if is_terminal {
+        sys::open_pty_like(real)?
+    } else if is_of_stand_in && FileType::from_raw_mode(fstat(real)?.st_mode) == FileType::Socket {
+        // Node gives its children sockets. Unlike a pipe, these cannot be opened as `/dev/stderr`.
+        let (ours, theirs) = UnixStream::pair()?;
+        (ours.into(), theirs.into())
+    } else {
+        pipe_with(PipeFlags::CLOEXEC)?
+    };
     Ok((Relay { from, to: real.try_clone_to_owned()?, is_terminal }, child_fd))
 }

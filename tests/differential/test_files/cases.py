@@ -180,6 +180,38 @@ class WithNode(AnyRunner, Project):
         self.write(self.source("a", made))
         self.expect(2, 0, "--test-concurrency=1", status=1)
 
+    def test_two_replayed_files_with_one_temporary_path_run_again(self):
+        self.env["TMPDIR"] = self.enterContext(tempfile.TemporaryDirectory())
+        body = "const it = process.env.TMPDIR + '/lock'; fs.mkdirSync(it); fs.rmdirSync(it)"
+        self.project(self.source("a", body) | self.source("b", body))
+        self.expect(1, 0, "test/a.test.js")
+        self.expect(1, 0, "test/b.test.js")
+        done = self.observed(self.runner.command)
+        self.assertIn("all test files run again", done.stderr)
+
+    def test_a_change_after_the_end_of_a_runner_beside_it_is_told(self):
+        # The reader's runner begins after the writer has, and the writer waits for its end.
+        script = f"""{self.runner.command} test/writer.test.js &
+        until [ -e gates/begun ]; do sleep 0.02; done
+        {self.runner.command} test/reader.test.js; touch gates/ended; wait"""
+        wait = "fs.writeFileSync('gates/begun', '')\n" \
+               f"while (!fs.existsSync('gates/ended')) {SLEEP.format(20)}\n"
+        self.project(self.source("reader", "fs.readFileSync('data')") | self.source("writer", wait)
+                     | {"data": "old", "ci": script})
+        self.passes("sh ci")
+        self.prepare("rm gates/*")
+        self.write(self.source("writer", wait + "fs.writeFileSync('data', 'new')"))
+        self.assertIn("warning: another runner has changed data", self.passes("sh ci").stderr)
+
+    def test_a_file_has_sockets_as_under_its_runner_alone(self):
+        self.project(self.source("a", "assert(fs.fstatSync(2).isSocket())"))
+        self.expect(1, 0)
+
+    def test_a_secret_of_a_file_of_variables_is_not_recorded(self):
+        body = "console.log(fs.readFileSync('.env', 'utf8').split('=')[1])"
+        self.project(self.source("a", body) | {".env": "API_TOKEN=made-up-1234\n"})
+        self.assertIn("the value of API_TOKEN", self.expect(1, 0, "--test-reporter=dot").stderr)
+
     def test_a_failure_is_not_run_again_on_what_it_has_written(self):
         self.project(self.source("reader", "fs.readdirSync('.')") | self.source("writer", ""))
         self.expect(2, 0)
@@ -226,6 +258,9 @@ class WithNode(AnyRunner, Project):
         self.passes("./ci")
         self.touch("a.js")
         self.assertEqual(counts(self.passes("./ci")), (1, 1))
+        self.touch("a.js")
+        self.passes(f"--forget {self.runner.command}")
+        self.assertEqual(counts(self.passes("./ci")), (2, 0))
 
 
 class WithVitest(AnyRunner, Project):
@@ -289,6 +324,26 @@ class WithVitest(AnyRunner, Project):
         self.expect(1, 0)
         self.project(files, "second")
         self.assertIn(title, self.expect(1, 0, "--reporter=verbose").stdout)
+
+    def test_what_cannot_be_recorded_as_it_is_runs(self):
+        module = "const it = fs.mkdtempSync('/tmp/module-'); fs.writeFileSync(it + '/m.ts', '')\n" \
+                 "await import(/* @vite-ignore */ it + '/m'); fs.rmSync(it, { recursive: true })"
+        self.project(self.source("module", module) | {
+            "setup.js": "export default (it) => it.provide('env', process.env)\n",
+            "host.config.js": "export default { test: { globalSetup: 'setup.js' } }\n",
+        })
+        self.assertIn("a module that it has written", self.expect(1, 0).stderr)
+        done = self.passes(f"{self.runner.command} --config host.config.js")
+        self.assertIn("cannot read the settings", done.stderr)
+
+    def test_binary_output_is_replayed_as_it_was(self):
+        self.project(self.pair() | self.source("bytes", "fs.writeSync(1, Buffer.of(0xff, 0x41))"))
+        self.expect(3, 0)
+        self.touch("a.js")
+        found = self.shell(f'"$EVALMESH" run -v {self.runner.command} | od -An -v -w1000000 -tx1',
+                           RUN=f"{self.env['EVALMESH']} run")
+        self.assertEqual(counts(found), (1, 2), found)
+        self.assertIn("ff 41", found.stdout)
 
     def test_luck_and_leftovers_are_not_cached(self):
         head = "import { describe } from 'vitest'; import { spawn } from 'node:child_process'"

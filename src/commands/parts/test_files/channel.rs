@@ -40,13 +40,14 @@ pub(super) struct WakeUp {
 
 impl Channel {
     pub(super) fn new(workspace: &Path) -> io::Result<Self> {
-        // Node loads a script by its real path.
-        let parent = std::env::temp_dir().canonicalize()?;
         let mut builder = tempfile::Builder::new();
         builder
             .prefix("evalmesh-")
             .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-        let dir = builder.tempdir_in(parent)?;
+        // Node loads a script by its real path.
+        let make_in = |parent: PathBuf| builder.tempdir_in(parent.canonicalize()?);
+        // Tests may have a `TMPDIR` of their own, and empty it.
+        let dir = make_in("/tmp".into()).or_else(|_| make_in(std::env::temp_dir()))?;
         for (name, text) in SCRIPTS.into_iter().chain([("bell", "")]) {
             fs::write(dir.path().join(name), text)?;
         }

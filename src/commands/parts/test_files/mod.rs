@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use self::conflicts::{Conflicts, Party};
+use self::conflicts::{Attempt, Conflict, Conflicts, Party};
 pub(super) use self::node::replayed_output;
 use self::runners::{Launch, Runner};
 use self::vitest::Plugin;
@@ -35,6 +35,7 @@ use crate::commands::key::variables;
 use crate::commands::lookup::test_files::{FileNote, Notes};
 use crate::commands::reasons::all_files_run::AllFilesRun;
 use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::record::answer::Manifest;
 use crate::id::Digest;
 use crate::memo::entry::Key;
 use crate::node::trust::PartAnswer;
@@ -53,6 +54,8 @@ pub(crate) struct FileTally {
     pub(crate) saved: Duration,
     /// Why all files of a runner ran, or all of one of its projects.
     pub(crate) all_ran: Vec<AllFilesRun>,
+    /// An input of a replayed file that another runner has changed after the first had ended.
+    pub(crate) late_conflict: Option<String>,
 }
 
 /// The suites of a command.
@@ -66,8 +69,12 @@ pub(super) struct TestFiles {
     notes: BTreeMap<String, FileNote>,
     /// The path of a conflict in a suite of this run.
     conflict: Option<String>,
-    /// Whether a runner was stopped before it could have shown a conflict.
-    is_cut_short: bool,
+    /// Whether a runner was stopped, or a file disturbed, before a conflict could be shown.
+    may_hide_conflict: bool,
+    /// Those of the suites that have ended while another one goes on.
+    ended: Vec<Conflicts>,
+    /// The keys of the nested runs around the suites.
+    nested_keys: BTreeSet<Digest>,
     tally: FileTally,
 }
 
@@ -262,6 +269,9 @@ impl Parts<'_, '_> {
         }
         let earlier =
             self.files.earlier.get_or_insert_with(|| Notes::read(self.history, self.question));
+        let outer = self.processes[self.current].parts.iter();
+        let outer = outer.filter_map(|(part, _)| self.running.get(part));
+        self.files.nested_keys.extend(outer.map(|it| it.question().key()));
         if let Some(path) = earlier.conflict.clone() {
             suite.must_run = true;
             self.files.note_all_run(AllFilesRun::Conflict(path));
@@ -293,22 +303,24 @@ impl Parts<'_, '_> {
         let suite = self.files.suites.remove(&self.current)?;
         let is_cut_short = end.code.is_none() || end.untracked.contains(&Untracked::Signal);
         if is_cut_short {
-            self.files.is_cut_short = true;
+            self.files.may_hide_conflict = true;
             self.on_untracked(Untracked::Signal);
         } else if !suite.is_accounted_for && end.code == Some(0) {
             self.files.note_all_run(AllFilesRun::NoProcess);
         }
-        let conflict = suite.conflicts.find(&self.question.dirs)?;
-        let name = self.question.dirs.portable_name(&conflict.path);
-        let name = String::from_utf8_lossy(&name).into_owned();
+        let conflict = suite.conflicts.find();
+        if self.files.is_active() {
+            self.files.ended.push(suite.conflicts);
+        } else {
+            self.files.ended.clear();
+        }
+        let Conflict { name, is_missed } = conflict?;
         self.files.conflict = Some(name.clone());
         // Of files that run one after the other, each has been looked up in its turn.
-        if !conflict.is_missed || !suite.is_parallel || is_cut_short {
+        if !is_missed || !suite.is_parallel || suite.must_run || is_cut_short {
             return None;
         }
-        // A replay would print both runs, or lack a failure.
-        let reason = Unrecordable::ChangedDuringRun(conflict.path);
-        self.each_watcher(|watcher| watcher.mark_unrecordable(reason.clone()));
+        self.distrust_run(&name);
         // A second run might pass only because of what the first has written.
         if end.code != Some(0) {
             return None;
@@ -354,11 +366,30 @@ impl Parts<'_, '_> {
         Some((self.files.suites.get_mut(&member.suite)?, member))
     }
 
-    /// Notes the inputs of the current process's file, which has been replayed or has passed.
-    pub(super) fn add_inputs_of_file(&mut self, inputs: &Inputs, is_replayed: bool) {
+    /// Keeps the command from being cached after a conflict of a replayed file.
+    fn distrust_run(&mut self, name: &str) {
+        let reason = Unrecordable::ChangedDuringRun(self.question.dirs.path(name.as_bytes()));
+        self.each_watcher(|watcher| watcher.mark_unrecordable(reason.clone()));
+    }
+
+    /// Notes the replay of the current process's file.
+    pub(super) fn add_replay_of_file(&mut self, inputs: &Inputs, manifest: &Manifest) {
+        if let Some((suite, _)) = self.suite_of(self.current) {
+            suite.conflicts.add_replay(inputs, &manifest.temporary_paths);
+        }
+    }
+
+    /// Notes what the current process's file has read in a run that has ended. `objection` says why
+    /// that is not cached.
+    pub(super) fn add_inputs_of_file(&mut self, inputs: &Inputs, objection: Option<&Unrecordable>) {
+        self.files.may_hide_conflict |=
+            matches!(objection, Some(Unrecordable::ChangedDuringRun(_)));
         let Some((suite, member)) = self.suite_of(self.current) else { return };
-        let own = member.file().filter(|_| !is_replayed);
-        suite.conflicts.add_inputs(inputs, own.map_or(Party::Replayed, Party::Process));
+        let Some(file) = member.file() else { return };
+        // Files that always run may share a directory of the project without harm. But any file may
+        // miss what a replayed one would have put into a temporary directory.
+        let inputs = inputs.keys().filter(|input| objection.is_none() || input.is_outside());
+        suite.conflicts.add_inputs(inputs, Party::Process(file));
     }
 
     /// Notes that the current process's file has been replayed or has run.
@@ -368,14 +399,39 @@ impl Parts<'_, '_> {
         }
     }
 
-    /// Notes a change by the current process. What a runner writes itself, such as the files of a
-    /// global setup, is there before any file begins.
+    /// Notes a change by the current process.
     pub(super) fn add_change_in_suite(&mut self, path: &Path, change: Change<'_>) {
-        let process = self.current;
-        let Some((suite, member)) = self.suite_of(process) else { return };
-        let by_threads = (member.role == Role::Runner && suite.has_threads).then_some(process);
-        if let Some(by) = member.file().or(by_threads).filter(|_| suite.is_accounted_for) {
-            suite.conflicts.add_change(path, change, Party::Process(by));
+        if !self.files.is_active() {
+            return;
+        }
+        let member = self.processes.get(self.current).and_then(|known| known.member);
+        let has_threads =
+            |it: Member| self.files.suites.get(&it.suite).is_some_and(|it| it.has_threads);
+        // What a runner writes itself is there before its files begin, or is its report.
+        if member.is_some_and(|it| it.role == Role::Runner && !has_threads(it)) {
+            return;
+        }
+        let attempt = Attempt::new(path, change, &self.question.dirs);
+        for (id, suite) in &mut self.files.suites {
+            match member.filter(|it| it.suite == *id) {
+                None => suite.is_parallel |= suite.conflicts.add_foreign_change(&attempt),
+                // A global setup may start a build.
+                Some(_) if !suite.is_accounted_for => {}
+                Some(member) => {
+                    let by = member.file().unwrap_or(self.current);
+                    // It has outlived its file, or belongs to none.
+                    suite.is_parallel |= !suite.unfinished.contains(&by);
+                    suite.conflicts.add_change(&attempt, Party::Process(by));
+                }
+            }
+        }
+        // A runner that has only replayed ends sooner than the one beside it.
+        let mut ended = self.files.ended.iter_mut().filter(|_| member.is_some());
+        let missed = ended.find_map(|it| it.add_foreign_change(&attempt).then(|| it.find())?);
+        if let Some(Conflict { name, .. }) = missed {
+            self.distrust_run(&name);
+            self.files.conflict = Some(name.clone());
+            self.files.tally.late_conflict = Some(name);
         }
     }
 
@@ -391,10 +447,11 @@ impl Parts<'_, '_> {
             if suite.stage == Stage::Expected {
                 self.note_lack_of_stand_in();
             }
-            self.files.is_cut_short = true;
+            self.files.may_hide_conflict = true;
         }
-        let TestFiles { earlier, mut notes, conflict, is_cut_short, tally, .. } =
-            std::mem::take(&mut self.files);
+        let TestFiles {
+            earlier, mut notes, conflict, may_hide_conflict, nested_keys, tally, ..
+        } = std::mem::take(&mut self.files);
         let Some(earlier) = earlier else { return tally };
         for (name, answer) in &self.store.answers_of_files {
             notes.entry(name.clone()).and_modify(|note| note.answer = Some(*answer));
@@ -402,8 +459,9 @@ impl Parts<'_, '_> {
         for (name, why) in &self.store.uncached {
             notes.entry(name.clone()).and_modify(|note| note.not_cached = Some(why.to_string()));
         }
-        let conflict = conflict.or(earlier.conflict.clone().filter(|_| is_cut_short));
-        earlier.followed_by(notes, conflict).write(self.history, self.question);
+        let conflict = conflict.or(earlier.conflict.clone().filter(|_| may_hide_conflict));
+        let keys = nested_keys.into_iter().chain([self.question.key()]);
+        earlier.followed_by(notes, conflict).write(self.history, keys);
         tally
     }
 }

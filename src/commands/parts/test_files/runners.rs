@@ -10,8 +10,9 @@ use crate::commands::config::patterns::any_matches;
 use crate::commands::reasons::all_files_run::AllFilesRun;
 use crate::observe::Program;
 
-/// The minor versions of vitest whose messages to workers the plugin knows.
-const VITEST_VERSIONS: [&str; 4] = ["4.0.", "4.1.", "5.0.", "5.1."];
+/// The minor versions of vitest whose messages to workers the plugin knows, each with its first
+/// such patch. Earlier ones serialize these messages themselves.
+const VITEST_VERSIONS: [(&str, u32); 4] = [("4.0.", 12), ("4.1.", 0), ("5.0.", 0), ("5.1.", 0)];
 
 /// The options of Node that are understood, and that take a value.
 const NODE_VALUE_OPTIONS: &str = "-C -r --conditions --disable-warning --env-file \
@@ -148,7 +149,10 @@ fn judge_vitest(script: &Path, args: &[String]) -> Result<Vec<String>, AllFilesR
     }
     let text = fs::read(script.with_file_name("package.json")).unwrap_or_default();
     let Package { version } = serde_json::from_slice(&text).unwrap_or_default();
-    if version.contains('-') || !VITEST_VERSIONS.iter().any(|it| version.starts_with(it)) {
+    let is_known = |(minor, first): &(&str, u32)| {
+        version.strip_prefix(minor).and_then(|patch| patch.parse::<u32>().ok()) >= Some(*first)
+    };
+    if !VITEST_VERSIONS.iter().any(is_known) {
         return Err(AllFilesRun::UnknownVersion(version));
     }
     if args.iter().any(|arg| arg == "bench") {
@@ -231,6 +235,7 @@ mod tests {
             ("4.1.12", true),
             ("5.0.0", true),
             ("3.2.4", false),
+            ("4.0.9", false),
             ("4.10.0", false),
             ("5.1.0-rc.1", false),
         ];

@@ -331,6 +331,9 @@ impl Parts<'_, '_> {
             && let Some(file) = plugin.files.get_mut(&id)
         {
             file.state = State::Running { worker: fork, pids: vec![pid] };
+            if let Some((suite, _)) = self.suite_of(fork) {
+                suite.unfinished.insert(fork);
+            }
             return self.start(&question, before);
         }
         let mut workers = Vec::new();

@@ -4,7 +4,7 @@
 "use strict";
 
 const { readFileSync, realpathSync } = require("node:fs");
-const { SOURCE_MAP, digest, pack } = require("./portable.cjs");
+const { SOURCE_MAP, copy, digest, pack } = require("./portable.cjs");
 
 const REQUESTS = new Set(["fetch", "resolve", "resolveSnapshotPath"]);
 /** The reports whose arguments are only paths. */
@@ -53,8 +53,8 @@ class Recording {
   #requests = [];
   /** The reports, and the ranges of `#printed` between them. */
   #events = [];
-  /** Each stream is one text, so that a secret is found however it was written. */
-  #printed = { stdout: "", stderr: "" };
+  #printed = { stdout: [], stderr: [] };
+  #lengths = { stdout: 0, stderr: 0 };
   /** The files that modules were made from, and the temporary files that hold these modules. */
   sources = new Set();
   compiled = new Set();
@@ -72,10 +72,10 @@ class Recording {
       this.#requests.push(request);
       this.#unanswered.set(id, request);
     } else if (REPORTS_OF_PATHS.has(method)) {
-      this.#events.push({ method, paths: structuredClone(args) });
+      this.#events.push({ method, paths: copy(args) });
     } else if (REPORTS.has(method)) {
       // The main process adds to these values.
-      this.#events.push({ method, args: structuredClone(args) });
+      this.#events.push({ method, args: copy(args) });
       this.#onReport(method, args);
     } else if (method === "onUnhandledError") {
       this.#hasError = true;
@@ -101,16 +101,18 @@ class Recording {
     }
   }
 
-  onOutput(stream, text) {
-    const start = this.#printed[stream].length;
-    this.#printed[stream] += text;
-    this.#events.push({ stream, start, end: start + text.length });
+  onOutput(stream, bytes) {
+    const start = this.#lengths[stream];
+    this.#lengths[stream] += bytes.length;
+    this.#printed[stream].push(bytes);
+    this.#events.push({ stream, start, end: this.#lengths[stream] });
   }
 
-  /** What a replay needs. */
+  /** What a replay needs. Each stream is joined, so that a secret in pieces is found. */
   pack() {
-    const recorded = { requests: this.#requests, events: this.#events, printed: this.#printed };
-    return pack(recorded, PATH_FIELDS);
+    const { stdout, stderr } = this.#printed;
+    const printed = { stdout: Buffer.concat(stdout), stderr: Buffer.concat(stderr) };
+    return pack({ requests: this.#requests, events: this.#events, printed }, PATH_FIELDS);
   }
 
   onError() {

@@ -11,10 +11,12 @@ const PLACEHOLDER = "<evalmesh:project>";
 const ROOT = new RegExp(`${root.replace(/[^\w/]/g, "\\$&")}(?![\\w+@.-])`, "g");
 const SOURCE_MAP = /(sourceMappingURL=data:application\/json[^,\n]*;base64,)([\w+/=]+)/g;
 
-/**
- * A copy of a value, as another process would receive it, with its texts changed: all, or those at
- * any depth below the `fields` with these names.
- */
+/** A value as another process would receive it. `structuredClone` would not keep a `Buffer`. */
+function copy(value) {
+  return v8.deserialize(v8.serialize(value));
+}
+
+/** A copy of a value with its texts changed: all, or those below the `fields` with these names. */
 function mapTexts(value, change, fields) {
   const seen = new Set();
   const visit = (item, isChanged) => {
@@ -42,7 +44,7 @@ function mapTexts(value, change, fields) {
     }
     return item;
   };
-  return visit(v8.deserialize(v8.serialize(value)), fields === undefined);
+  return visit(copy(value), fields === undefined);
 }
 
 function withoutRoot(text) {
@@ -65,4 +67,4 @@ function digest(value) {
   return createHash("sha256").update(text).digest("base64url");
 }
 
-module.exports = { SOURCE_MAP, pack, unpack, digest };
+module.exports = { SOURCE_MAP, copy, pack, unpack, digest };

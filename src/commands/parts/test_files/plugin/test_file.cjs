@@ -79,7 +79,7 @@ class TestFile extends EventEmitter {
     } else {
       this.#queue.push(message);
       if (message.type === "collect") this.#spawn();
-      if (message.type === "run") this.#run(message).catch((error) => this.emit("error", error));
+      if (message.type === "run") this.#run(message).catch((error) => this.#giveUp(error));
     }
     return true;
   }
@@ -149,6 +149,15 @@ class TestFile extends EventEmitter {
     }
   }
 
+  /** Runs the file plainly, if that is still possible. The error may show provided values. */
+  #giveUp(error) {
+    if (this.#child || this.#isReplayed) return this.emit("error", error);
+    if (this.#isKilled) return;
+    tell("unfit", { why: "unreadable" });
+    this.#recording = undefined;
+    this.#spawn();
+  }
+
   /** All that the worker gets without asking, except what depends on the schedule. */
   #describe(context) {
     const { config, ...start } = this.#start.context;
@@ -199,7 +208,7 @@ class TestFile extends EventEmitter {
     for (const { method, args, paths, stream, start, end } of events) {
       if (this.#isKilled) return;
       if (stream) {
-        this[stream].write(printed[stream].slice(start, end));
+        this[stream].write(printed[stream].subarray(start, end));
         continue;
       }
       const { e: error } = await this.#call(method, args ?? paths);
@@ -218,10 +227,7 @@ class TestFile extends EventEmitter {
     child.on("message", (message) => this.#onMessage(message));
     for (const stream of STREAMS) {
       child[stream]?.pipe(this[stream]);
-      const decoder = new TextDecoder();
-      child[stream]?.on("data", (bytes) => {
-        this.#recording?.onOutput(stream, decoder.decode(bytes, { stream: true }));
-      });
+      child[stream]?.on("data", (bytes) => this.#recording?.onOutput(stream, bytes));
     }
     const closed = new Promise((resolve) => child.once("close", resolve));
     child.once("exit", (code, signal) => {
@@ -271,8 +277,9 @@ class TestFile extends EventEmitter {
 
   #report(recording) {
     recording.finish();
-    const { objection } = recording;
     const hasFailed = recording.hasFailed() || !this.#hasStopped;
+    const isRelevant = !hasFailed || recording.objection === "cutShort";
+    const objection = isRelevant ? recording.objection : undefined;
     tell("end", {
       id: this.#id,
       pid: this.#child.pid,
