@@ -433,6 +433,9 @@ impl<'a, 'w> Parts<'a, 'w> {
         let is_test_file = question.test_file().is_some();
         if is_test_file {
             self.leave_suite();
+            if end.left_running {
+                self.note_leftovers();
+            }
         }
         // A failed check is noted, so that a later success is known to be luck. Other failures
         // only end passes. A test file may have failed for what its runner could not serve.

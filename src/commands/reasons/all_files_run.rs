@@ -36,6 +36,8 @@ pub(crate) enum AllFilesRun {
     Conflict(String),
     #[error("the plugin of evalmesh cannot read the settings or the modules of a worker")]
     Unreadable,
+    #[error("one has left processes running, which may affect those after it")]
+    Leftovers,
     #[error("it leads a process group")]
     GroupLeader,
     #[error(transparent)]

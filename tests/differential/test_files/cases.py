@@ -203,6 +203,13 @@ class WithNode(AnyRunner, Project):
         self.write(self.source("writer", wait + "fs.writeFileSync('data', 'new')"))
         self.assertIn("warning: another runner has changed data", self.passes("sh ci").stderr)
 
+    def test_the_files_after_one_that_leaves_a_process_run(self):
+        self.project(self.pair())
+        self.expect(2, 0, "--test-concurrency=1")
+        daemon = "spawn('sleep', ['3'], { stdio: 'ignore' }).unref()"
+        self.write(self.source("a", daemon, "import { spawn } from 'node:child_process'"))
+        self.expect(2, 0, "--test-concurrency=1")
+
     def test_a_file_has_sockets_as_under_its_runner_alone(self):
         self.project(self.source("a", "assert(fs.fstatSync(2).isSocket())"))
         self.expect(1, 0)

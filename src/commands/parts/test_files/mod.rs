@@ -93,8 +93,10 @@ struct Suite {
     has_threads: bool,
     /// Whether a file has begun, or a reason was given why none does.
     is_accounted_for: bool,
-    /// Whether no file is replayed.
+    /// Whether no further file is replayed.
     must_run: bool,
+    /// Whether this is the second start of its runner.
+    is_repeated: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -236,6 +238,7 @@ impl Parts<'_, '_> {
             Ok(options) => options,
             Err(why) => return self.files.note_all_run(why),
         };
+        let is_parallel = runner == Runner::Node && runners::is_node_parallel(&options);
         let known = &mut self.processes[self.current];
         // A caller may set a time limit.
         let key = Key::new("suite").with(runner.program()).and(channel::plugin_digest());
@@ -243,7 +246,7 @@ impl Parts<'_, '_> {
         let options = options.iter().map(|it| portable_text(it.as_bytes(), &self.question.dirs));
         let suite = Suite::new(runner, options.fold(key, Key::with).finish());
         known.member = Some(Member { suite: self.current, role: Role::StandIn });
-        self.files.suites.insert(self.current, suite);
+        self.files.suites.insert(self.current, Suite { is_parallel, ..suite });
     }
 
     /// Whether the current process is the stand-in of a runner.
@@ -317,7 +320,7 @@ impl Parts<'_, '_> {
         let Conflict { name, is_missed } = conflict?;
         self.files.conflict = Some(name.clone());
         // Of files that run one after the other, each has been looked up in its turn.
-        if !is_missed || !suite.is_parallel || suite.must_run || is_cut_short {
+        if !is_missed || !suite.is_parallel || suite.is_repeated || is_cut_short {
             return None;
         }
         self.distrust_run(&name);
@@ -333,7 +336,12 @@ impl Parts<'_, '_> {
         self.store.collect(|_| true);
         self.store.uncached.retain(|(name, _)| !self.files.notes.contains_key(name));
         let plugin = suite.plugin.map(Plugin::restarted);
-        let again = Suite { plugin, must_run: true, ..Suite::new(suite.runner, suite.settings) };
+        let again = Suite {
+            plugin,
+            must_run: true,
+            is_repeated: true,
+            ..Suite::new(suite.runner, suite.settings)
+        };
         self.files.suites.insert(self.current, Suite { stage: Stage::Starting, ..again });
         Some(Order::RunAgain(note))
     }
@@ -396,6 +404,15 @@ impl Parts<'_, '_> {
     pub(super) fn leave_suite(&mut self) {
         if let Some((suite, member)) = self.suite_of(self.current) {
             suite.unfinished.retain(|file| Some(*file) != member.file());
+        }
+    }
+
+    /// Notes that the current process's file has left processes running. A later file that is
+    /// replayed would miss what these do, even after its runner has ended.
+    pub(super) fn note_leftovers(&mut self) {
+        if let Some((suite, _)) = self.suite_of(self.current) {
+            suite.must_run = true;
+            self.files.note_all_run(AllFilesRun::Leftovers);
         }
     }
 
@@ -490,6 +507,7 @@ impl Suite {
             has_threads: false,
             is_accounted_for: false,
             must_run: false,
+            is_repeated: false,
         }
     }
 }

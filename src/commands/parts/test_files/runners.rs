@@ -83,6 +83,16 @@ pub(super) fn recognize(program: &Program, has_opted_in: bool) -> Option<Launch>
     Some(Launch { runner: Runner::Vitest, options })
 }
 
+/// Whether `node --test` with these options runs files side by side. Replays may end too soon to
+/// show that. By default it leaves one processor to itself.
+pub(super) fn is_node_parallel(options: &[String]) -> bool {
+    match options.iter().rev().find_map(|it| it.strip_prefix("--test-concurrency=")) {
+        Some("1") => false,
+        Some("0") | None => std::thread::available_parallelism().map_or(true, |it| it.get() > 2),
+        Some(_) => true,
+    }
+}
+
 /// Whether a child of `node --test` is the process of a test file.
 pub(super) fn is_file_of_node(program: &Program) -> bool {
     program.env.iter().any(|(name, value)| name == "NODE_TEST_CONTEXT" && value == "child-v8")
