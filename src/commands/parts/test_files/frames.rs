@@ -145,7 +145,7 @@ mod tests {
     fn a_text_after_a_frame_is_replayed_as_an_event() {
         let pass = event("test:pass", "/a.js");
         let output = [b"first\n", &pass[..], "✓\n".as_bytes()].concat();
-        let text = b"\xff\x0f\0\0\0\x3d\xff\x0foS\x04typeS\x0btest:stdoutS\x04data\
+        let text = b"\xff\x0f\0\0\0\x3c\xff\x0foS\x04typeS\x0btest:stdoutS\x04data\
                      oS\x04fileS\x04a.jsS\x07messageS\x04\xe2\x9c\x93\n{\x02{\x02";
         assert_eq!(moved(&output, "/app", "/app"), [b"first\n", &pass[..], text].concat());
     }
