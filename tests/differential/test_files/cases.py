@@ -133,12 +133,10 @@ class WithNode(AnyRunner, Project):
             self.assertIn(f"all test files run: {why}", done.stderr)
 
     def test_verify_finds_a_flaky_file(self):
-        # The observer does not see the clock.
-        deadline = "assert(Date.now() < Number(process.env.LC_UNTIL))"
-        self.project(self.pair(**self.source("clock", deadline)))
-        self.env["LC_UNTIL"] = self.prepare("echo $((($(date +%s) + 8) * 1000))").strip()
+        flaky = self.source("flaky", "assert(!fs.existsSync('gates/broken'))")
+        self.project(self.pair(**flaky) | {"evalmesh.toml": 'ignore = ["gates/**"]\n'})
         self.expect(3, 0)
-        self.prepare("while (($(date +%s)000 <= LC_UNTIL)); do sleep 0.1; done")
+        self.write({"gates/broken": ""})
         self.touch("a.js")
         self.expect(3, 0, before="--verify 100", status=1)
         self.touch("a.js")
