@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
-"""Compares the CPU time of hits and misses of two binaries, including that of their nodes.
+"""Compares the speed of two versions. They take turns, and the figures are medians.
 
-    benches/versions.py OLD_BINARY NEW_BINARY
+    benches/versions.py OLD NEW           hits and misses of two binaries, with their nodes
+    benches/versions.py ledger OLD NEW    two executables of `cargo bench --no-run --bench ledger`
+    benches/versions.py wasm OLD NEW      two executables of `cargo bench --no-run --bench wasm`
 
-The two take turns. The figures are medians. Needs Linux and cargo.
+Needs Linux and cargo.
 """
 
 import os
+import re
 import resource
 import shutil
 import statistics
@@ -14,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -25,6 +29,16 @@ READ_INPUTS = ["sh", "-c", "cat inputs/* | wc -c"]
 HIT_ROUNDS, MISS_ROUNDS = 35, 31
 # A file that is younger than two seconds is read again for each hit.
 SETTLE_SECONDS = 3
+BENCH_ROUNDS = 11
+# The arguments of each run of a benchmark, and how it prints a row's name and microseconds.
+BENCHES = {
+    "ledger": {
+        "get 0.1": r"^random (get, \w+) tier: (\S+) us",
+        "bulk 0.1": r"^bulk (append)s: .* (\S+) us",
+        "verify 0.1": r"^(verify): .* (\S+) us",
+    },
+    "wasm": {"calls": r"^(.+?) {2,}([\d.]+) "},
+}
 
 
 @dataclass
@@ -88,10 +102,32 @@ def compare(name: str, old: Version, new: Version, command: list[str]) -> None:
         time.sleep(SETTLE_SECONDS)
 
 
+def compare_bench(binaries: list[Path], arguments: str, pattern: str) -> None:
+    rows: dict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
+    for _ in range(BENCH_ROUNDS):
+        for column, binary in enumerate(binaries):
+            output = subprocess.check_output([binary, *arguments.split()], text=True)
+            found = re.findall(pattern, output, re.MULTILINE)
+            if not found:
+                sys.exit(f"`{binary} {arguments}` printed no figure; is it this benchmark?")
+            for name, microseconds in found:
+                rows[name][column].append(float(microseconds))
+    for name, columns in rows.items():
+        before, after = map(statistics.median, columns)
+        print(f"{name:46}{before:9.2f}{after:9.2f}{after / before:7.2f}", flush=True)
+
+
 def main() -> None:
-    binaries = [Path(argument).resolve() for argument in sys.argv[1:]]
+    operands = sys.argv[1:]
+    bench = BENCHES[operands.pop(0)] if operands and operands[0] in BENCHES else None
+    binaries = [Path(operand).resolve() for operand in operands]
     if len(binaries) != 2 or not all(binary.is_file() for binary in binaries):
         sys.exit(__doc__)
+    if bench:
+        print(f"{'us':46}{'old':>9}{'new':>9}{'ratio':>7}")
+        for arguments, pattern in bench.items():
+            compare_bench(binaries, arguments, pattern)
+        return
     with running(binaries[0]) as old, running(binaries[1]) as new:
         print(f"{'CPU, ms':20}{'old':>9}{'new':>9}{'ratio':>7}")
         compare("cargo test", old, new, CARGO_TEST)
