@@ -58,6 +58,8 @@ pub(crate) mod trust;
 #[cfg(feature = "wasm")]
 pub(crate) mod wasm_in_client;
 
+use std::borrow::Borrow;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -120,10 +122,29 @@ pub(crate) const WORKSPACES_DIR: &str = "workspaces";
 /// A handle on a running node. See the module's front page.
 #[derive(Clone)]
 pub struct Node {
-    inner: Arc<Inner>,
+    inner: SharedInner,
     /// Stops the node when the last user handle is dropped. `None` in the node's internal handles,
     /// which must not keep it alive.
     _guard: Option<Arc<StopOnDrop>>,
+}
+
+/// An `Arc<Inner>` that is `Send` and `Sync` by its declaration. Otherwise the compiler proves that
+/// anew for each generic future that holds a node, through all types of wasmtime and wgpu.
+#[derive(Clone)]
+struct SharedInner(Arc<dyn Borrow<Inner> + Send + Sync>);
+
+impl SharedInner {
+    fn new(inner: Inner) -> Self {
+        Self(Arc::new(inner))
+    }
+}
+
+impl Deref for SharedInner {
+    type Target = Inner;
+
+    fn deref(&self) -> &Inner {
+        (*self.0).borrow()
+    }
 }
 
 struct Inner {
@@ -189,7 +210,7 @@ struct Running {
 }
 
 /// Stops the node immediately, without a grace period, when dropped.
-struct StopOnDrop(Arc<Inner>);
+struct StopOnDrop(SharedInner);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
@@ -212,6 +233,11 @@ impl Inner {
 }
 
 impl Node {
+    /// A handle for the node's own tasks, which does not keep the node running.
+    fn unguarded(&self) -> Self {
+        Self { inner: self.inner.clone(), _guard: None }
+    }
+
     /// A node with default settings; see [`NodeBuilder`].
     #[must_use]
     pub fn builder() -> NodeBuilder {

@@ -63,7 +63,7 @@ impl Node {
         #[cfg(feature = "bucket")]
         self.read_cutoffs_for(&resolved.request, &evaluated).await;
         // This handle must not keep the node alive: it could not stop on its own thread.
-        let node = Self { inner: std::sync::Arc::clone(&self.inner), _guard: None };
+        let node = self.unguarded();
         let (producer, now) = (self.id(), self.unix_micros());
         let (id, record, payloads) = self
             .run_blocking(move || {

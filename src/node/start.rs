@@ -27,7 +27,7 @@ use super::placement::Placement;
 #[cfg(feature = "wasm")]
 use super::slots::NodeSlots;
 use super::streams::Streams;
-use super::{Inner, Node, Running, StopOnDrop, disk, node_key, spawn};
+use super::{Inner, Node, Running, SharedInner, StopOnDrop, disk, node_key, spawn};
 use crate::cassette::{CassetteOptions, CassetteWriter, OnDurable, Recorder, RecorderHandle};
 #[cfg(feature = "gpu")]
 use crate::fabric::Input;
@@ -82,7 +82,7 @@ impl NodeBuilder {
             thread.spawn(move || run(runtime, state)).map_err(system_error("node thread"))?;
         let running = Some(Running { thread, stop });
         *inner.running.lock().unwrap_or_else(PoisonError::into_inner) = running;
-        Ok(Node { _guard: Some(Arc::new(StopOnDrop(Arc::clone(&inner)))), inner })
+        Ok(Node { _guard: Some(Arc::new(StopOnDrop(inner.clone()))), inner })
     }
 
     /// Starts everything but the loop. `queue` is the loop's end of `events`.
@@ -91,7 +91,7 @@ impl NodeBuilder {
         runtime: &Handle,
         events: mpsc::Sender<Event>,
         queue: mpsc::Receiver<Event>,
-    ) -> Result<(Arc<Inner>, NodeThreadState), StartError> {
+    ) -> Result<(SharedInner, NodeThreadState), StartError> {
         let (storage, identity) = match (self.storage.take(), self.data_dir.as_deref()) {
             (Some(_), Some(_)) => {
                 let why = "a node has a storage or a data directory, not both";
@@ -126,7 +126,7 @@ impl NodeBuilder {
         if has_bucket_key {
             node.cassette().note_shared_key();
         }
-        let inner = Arc::clone(&node.inner);
+        let inner = node.inner.clone();
         spawn(runtime, Arc::clone(&inner.activity).keep_saved());
         let driver = self.build_driver(node.clone(), Arc::new(identity), queue, durable)?;
         #[cfg(feature = "net")]
@@ -176,7 +176,7 @@ impl NodeBuilder {
         events: mpsc::Sender<Event>,
     ) -> Node {
         let data_dir = self.data_dir.take();
-        let inner = Arc::new(Inner {
+        let inner = SharedInner::new(Inner {
             peer_calls: super::rpc::PeerCalls::new(),
             activity: Activity::open(data_dir.as_deref()),
             waits: Arc::default(),

@@ -259,7 +259,7 @@ impl Node {
     pub(super) async fn activity_call(&self, call: &str) -> Result<String, EvalError> {
         let call = serde_json::from_str(call).map_err(malformed)?;
         // This handle must not keep the node alive: it could not stop on its own thread.
-        let node = Self { inner: Arc::clone(&self.inner), _guard: None };
+        let node = self.unguarded();
         let respond = async move {
             match call {
                 ActivityCall::Count(lookups) => {

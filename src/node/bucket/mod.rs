@@ -106,7 +106,7 @@ impl State {
 impl Node {
     pub(crate) fn bucket(&self) -> Option<Bucket> {
         let state = self.inner.bucket.clone()?;
-        Some(Bucket { node: Self { inner: Arc::clone(&self.inner), _guard: None }, state })
+        Some(Bucket { node: self.unguarded(), state })
     }
 
     pub(super) fn bucket_problem(&self) -> Option<BucketProblem> {

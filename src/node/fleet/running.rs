@@ -128,9 +128,9 @@ impl Node {
     /// Joins a fleet, and leaves the one that this node was in. If it is not admitted, nothing
     /// changes. It returns when the inviter is connected, but waits at most two seconds for that.
     pub async fn join(&self, invitation: &Invitation) -> Result<(), FleetError> {
-        let (invitation, inner) = (invitation.clone(), Arc::clone(&self.inner));
+        let invitation = invitation.clone();
         // The node stops when the last handle with a guard is dropped. The task must not delay it.
-        let node = Node { inner, _guard: None };
+        let node = self.unguarded();
         // Joining stops and restarts the network. It is a task of its own, so that cancelling the
         // caller cannot leave the network stopped.
         let joining =

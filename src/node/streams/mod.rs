@@ -142,7 +142,7 @@ impl Node {
     /// Carries a call out on the node's own runtime, since the caller's may have no timers.
     pub(super) async fn stream_call(&self, call: StreamCall) -> Result<StreamResponse, EvalError> {
         // This handle must not keep the node alive: it could not stop on its own thread.
-        let node = Self { inner: Arc::clone(&self.inner), _guard: None };
+        let node = self.unguarded();
         Pending::spawn(&self.inner.runtime, async move { node.carry_out(call).await }).await?
     }
 

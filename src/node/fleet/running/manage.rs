@@ -45,7 +45,7 @@ impl Node {
             FleetCall::Demote(node) => self.set_administrator(&node, false).await?,
             FleetCall::Leave { is_forced } => {
                 // A task of its own, so that cancelling the caller cannot leave it half done.
-                let node = Node { inner: Arc::clone(&self.inner), _guard: None };
+                let node = self.unguarded();
                 let leaving =
                     spawn(&self.inner.runtime, async move { node.leave(is_forced).await });
                 leaving.await.map_err(|_| EvalError::Closed)??

@@ -7,7 +7,6 @@
 //! paused while the network is replaced.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -103,7 +102,7 @@ pub(in crate::node) fn start_network(
 ) -> Result<(), NetError> {
     // The default values stand for no network, so this shuts down the old one.
     driver.set_network(PeerStreams::default(), PeerEvents::default());
-    let inner = Arc::clone(&driver.effects.node.inner);
+    let inner = driver.effects.node.inner.clone();
     let secret = inner.fleet.read().as_ref().map(|fleet| fleet.secret);
     let (Some((identity, network)), Some(secret)) = (&inner.network, secret) else { return Ok(()) };
     let known_peers = inner.data_dir.as_ref().map(|directory| directory.join(KNOWN_PEERS_FILE));
