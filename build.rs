@@ -1,5 +1,5 @@
-//! Tells `src/main.rs` where to read the commit: `COMMIT_LOG` names a file in the format of git's
-//! reflog, which is empty if the commit is unknown.
+//! Chooses how the binary is linked, and tells `src/main.rs` where to read the commit: `COMMIT_LOG`
+//! names a file in the format of git's reflog, which is empty if the commit is unknown.
 //!
 //! Cargo recompiles the library whenever this script runs. So in a clone the script names git's own
 //! reflog and does not watch it, and a new commit recompiles only the binary.
@@ -10,11 +10,17 @@ use std::{env, fs, io};
 
 /// Where `cargo package` notes the commit.
 const VCS_INFO: &str = ".cargo_vcs_info.json";
+/// The first version of glibc that can load packed relocations.
+const GLIBC_WITH_RELR: [u32; 2] = [2, 36];
 
 fn main() -> io::Result<()> {
     watch("build.rs");
     if env::var_os("CARGO_FEATURE_CLI").is_none() {
         return Ok(());
+    }
+    // Each start of the binary reads all its relocations: 1.9 MB, or 30 kB if they are packed.
+    if linked_glibc().is_some_and(|version| version >= GLIBC_WITH_RELR) {
+        println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
     let commit = packaged_commit().or_else(checked_out_commit);
     let log = if let Some(reflog) = commit.as_deref().and_then(reflog_that_ends_with) {
@@ -30,6 +36,22 @@ fn main() -> io::Result<()> {
     };
     println!("cargo::rustc-env=COMMIT_LOG={}", log.display());
     Ok(())
+}
+
+/// The version of this machine's glibc, if the default linker links the binary against it. Another
+/// linker may bring an older one, as Zig does for the packages.
+fn linked_glibc() -> Option<[u32; 2]> {
+    let variable = |name| env::var(name).unwrap_or_default();
+    let target = variable("TARGET");
+    let has_linker_settings = !variable("RUSTC_LINKER").is_empty()
+        || variable("CARGO_ENCODED_RUSTFLAGS").contains("link");
+    if target != variable("HOST") || !target.ends_with("-linux-gnu") || has_linker_settings {
+        return None;
+    }
+    let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let mut numbers = text.trim().strip_prefix("glibc ")?.split('.').flat_map(str::parse);
+    Some([numbers.next()?, numbers.next()?])
 }
 
 fn packaged_commit() -> Option<String> {

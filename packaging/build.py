@@ -84,6 +84,8 @@ def wheel_platform(binary: Path) -> str:
         if not SYSTEM_LIBRARIES.fullmatch(library):
             sys.exit(f"{binary} needs {library}, which not every system has")
     glibc = max([17, *map(int, re.findall(r"GLIBC_2\.(\d+)", headers))])
+    if "GLIBC_ABI_DT_RELR" in headers:  # see build.rs
+        glibc = max(glibc, 36)
     return f"manylinux_2_{glibc}_{platform.machine()}"
 
 

@@ -39,11 +39,12 @@ mod version;
 #[cfg(unix)]
 mod wrap;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Args as _, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::answers::explain;
 use self::answers::forget;
@@ -267,6 +268,9 @@ pub fn main() -> ExitCode {
     if let Some(result) = wrap::run_as_shim() {
         return exit_code(result);
     }
+    if let Some(command) = parse_run(std::env::args_os().skip(1)) {
+        return exit_code(dispatch(command));
+    }
     let parsed = parser().try_get_matches().and_then(|mut it| Cli::from_arg_matches_mut(&mut it));
     #[cfg(feature = "wasm")]
     if let Some(args) = legacy::call::Args::recognize(match &parsed {
@@ -299,6 +303,18 @@ pub fn main() -> ExitCode {
 /// The definition of the command line.
 fn parser() -> clap::Command {
     json_option::with_both_spellings(Cli::command())
+}
+
+/// Parses `run` and its arguments. Defining all other subcommands too would be a large share of a
+/// hit. `None` leaves the words to [`parser`], which alone prints help and errors.
+fn parse_run(words: impl Iterator<Item = OsString>) -> Option<Command> {
+    let mut words = words.peekable();
+    if words.peek()? != "run" {
+        return None;
+    }
+    let run = json_option::with_both_spellings(run::Args::augment_args(clap::Command::new("run")));
+    let args = run.try_get_matches_from(words).and_then(|it| run::Args::from_arg_matches(&it));
+    Some(Command::Run(Box::new(args.ok()?)))
 }
 
 /// Adds a tip to the error for `evalmesh cargo test`, which lacks `run`.
@@ -416,4 +432,27 @@ fn make_undumpable() {
 /// Parses a size: bytes, or a number with a unit.
 fn parse_size(text: &str) -> Result<u64, String> {
     text.parse::<bytesize::ByteSize>().map(|size| size.as_u64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_is_parsed_alone_as_among_all_subcommands() {
+        let alone = |line: &str| parse_run(line.split_whitespace().map(OsString::from));
+        for line in [
+            "run make",
+            "run -v --fresh --timeout 5s cargo test --help",
+            "run --format json a.wasm -- x",
+            "run -- help --version",
+        ] {
+            let matches = parser().no_binary_name(true).try_get_matches_from(line.split(' '));
+            let among_all = Cli::from_arg_matches(&matches.unwrap()).unwrap().command;
+            assert_eq!(format!("{:?}", alone(line).unwrap()), format!("{among_all:?}"));
+        }
+        for line in ["", "ran make", "run", "run --help", "run --timeout never make"] {
+            assert!(alone(line).is_none(), "{line}");
+        }
+    }
 }
