@@ -36,3 +36,32 @@ finish() {
     lanes=()
     return "$status"
 }
+
+# Runs the other arguments in their order, the given number at a time. Each is a command or function
+# whose words are separated by spaces. Fails, once all have run, if any of them has failed.
+queue() {
+    local width=$1 taken lane status=0
+    shift
+    taken=$(mktemp -d)
+    for ((lane = 0; lane < width; lane++)); do
+        start run_untaken "$taken" "$@"
+    done
+    finish || status=$?
+    rm -r "$taken"
+    return "$status"
+}
+
+# One lane of `queue`. It takes a command by making a directory, which only one lane can do.
+run_untaken() {
+    local taken=$1 line words number=0 status=0
+    shift
+    for line in "$@"; do
+        number=$((number + 1))
+        mkdir "$taken/$number" 2>/dev/null || continue
+        read -ra words <<<"$line"
+        # In a lane of its own, since `||` would turn off `set -e` within a function.
+        start "${words[@]}"
+        finish || status=$?
+    done
+    return "$status"
+}
