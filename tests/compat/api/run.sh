@@ -18,12 +18,17 @@ cat >"$target/api/rustdoc" <<'END'
 #!/bin/sh
 case " $* " in *" --crate-name evalmesh "*) RUSTC_BOOTSTRAP=1 exec rustdoc "$@" ;; esac
 END
-chmod +x "$target/api/rustdoc"
+# That skips the examples, so nothing reads the check of the library that cargo makes for them.
+cat >"$target/api/rustc" <<'END'
+#!/bin/sh
+case " $* " in *" --crate-name evalmesh "*) ;; *) exec "$@" ;; esac
+END
+chmod +x "$target/api/rustdoc" "$target/api/rustc"
 
 # Without its output, cargo cannot take the documentation for fresh.
 rm -rf "$target/doc/evalmesh" "$target/doc/evalmesh.json"
 # `--examples` turns on the dev-dependencies' features, so that clippy's dependencies are reused.
-RUSTDOC=$target/api/rustdoc \
+RUSTDOC=$target/api/rustdoc RUSTC_WORKSPACE_WRAPPER=$target/api/rustc \
     RUSTDOCFLAGS='-D warnings -Z unstable-options --output-format json --document-hidden-items' \
     cargo doc --locked --quiet --no-deps --all-features --lib --examples --target-dir "$target"
 exec python3 -B tests/compat/api/main.py "${1:-check}" "$target/doc/evalmesh.json" Cargo.toml \
