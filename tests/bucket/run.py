@@ -330,6 +330,20 @@ class Distrust(Case):
             self.assertRegex(job.test(), "not cached: .*key or credentials")
             self.assertIn("not cached", self.founder.write("input", secret).test())
 
+    def test_the_tokens_for_a_role_are_not_recorded_even_after_a_renewal(self):
+        first, renewed = "the-first-made-up-token", "a-renewed-made-up-token"
+        refusal = "not cached: .*key or credentials"
+        job = self.job(AWS_CONTAINER_AUTHORIZATION_TOKEN=first).write("input", first)
+        self.assertIn("not cached", job.test())
+        del job.env["AWS_CONTAINER_AUTHORIZATION_TOKEN"]
+        self.assertRegex(job.test(), refusal)
+        for name in ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]:
+            file = self.fleet.folder / name
+            job = self.job(**{name: str(file)})
+            for current, printed in [(first, first), (renewed, renewed), (renewed, first)]:
+                file.write_text(current + "\n")
+                self.assertRegex(job.write("input", printed).test(), refusal)
+
     def test_answers_are_not_used_without_all_statements(self):
         whole_job(self.job())
         bulletins = self.fleet.objects("/fleet/")

@@ -2,6 +2,7 @@
 //! them.
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::Mutex;
 
 use memchr::memmem;
@@ -18,15 +19,28 @@ pub(super) struct Secrets {
 impl Secrets {
     pub(super) fn new(key: Option<String>) -> Self {
         let secrets = Self { key, credentials: Mutex::default() };
-        for name in ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"] {
-            secrets.add(std::env::var(name).unwrap_or_default().trim());
-        }
+        secrets.add_from_environment();
         secrets
+    }
+
+    /// Reads files, whose tokens the platform replaces from time to time.
+    pub(super) fn add_from_environment(&self) {
+        for name in SECRET_VARIABLES {
+            self.add(std::env::var(name).unwrap_or_default().trim());
+        }
+        for path in TOKEN_FILE_VARIABLES.into_iter().filter_map(std::env::var_os) {
+            // The token in a pipe is left for the signer.
+            if Path::new(&path).is_file() {
+                self.add(std::fs::read_to_string(path).unwrap_or_default().trim());
+            }
+        }
     }
 
     pub(super) fn add(&self, credential: &str) {
         let mut known = lock(&self.credentials);
-        if credential.len() >= MIN_LEN && !known.iter().any(|it| it == credential) {
+        if credential.len() >= MIN_LEN {
+            // It moves to the front, so that renewals do not displace one that is still in use.
+            known.retain(|it| it != credential);
             known.push_front(credential.to_owned());
             known.truncate(MAX_CREDENTIALS);
         }
@@ -45,6 +59,11 @@ fn halves(secret: &[u8]) -> impl Iterator<Item = &[u8]> {
     secret.chunks(if is_long { secret.len().div_ceil(2) } else { secret.len() })
 }
 
+const SECRET_VARIABLES: [&str; 3] =
+    ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_CONTAINER_AUTHORIZATION_TOKEN"];
+/// These name files with a token for which its bearer gets the credentials of a role.
+const TOKEN_FILE_VARIABLES: [&str; 2] =
+    ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"];
 /// A shorter one, such as that of a test server, may be an ordinary word.
 const MIN_LEN: usize = 12;
-const MAX_CREDENTIALS: usize = 8;
+const MAX_CREDENTIALS: usize = 16;

@@ -62,6 +62,7 @@ impl Session {
         request: &mut request::Parts,
         secrets: &Secrets,
     ) -> Result<(), Fault> {
+        secrets.add_from_environment();
         let found = block_on(self.signer.credential_for(None)).map_err(|_| Fault::NoCredentials)?;
         secrets.add(&found.secret_access_key);
         secrets.add(found.session_token.as_deref().unwrap_or_default());

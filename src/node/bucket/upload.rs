@@ -199,7 +199,8 @@ impl Bucket {
             let (evidence, payloads) = proven.for_peer(u64::MAX);
             let s3 = Arc::clone(&self.state.s3);
             let encode = move || {
-                // It may be a peer's answer, or older than the bucket.
+                s3.secrets.add_from_environment();
+                // It may be a peer's answer, older than the bucket, or have a token that is new.
                 if payloads.iter().chain([&evidence.record]).any(|it| s3.secrets.occur_in(it)) {
                     return Ok(None);
                 }
