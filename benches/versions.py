@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Compares the speed of two versions. They take turns, and the figures are medians.
+"""Compares the speed of two versions. They take turns, and the times are medians. The ratio is
+the median of those of the rounds, so that it holds on a machine whose speed changes.
 
     benches/versions.py OLD NEW           hits and misses of two binaries, with their nodes
     benches/versions.py ledger OLD NEW    two executables of `cargo bench --no-run --bench ledger`
@@ -92,13 +93,18 @@ def running(binary: Path) -> Iterator[Version]:
                 node.terminate()
 
 
+def print_row(name: str, pairs: list[tuple[float, float]]) -> None:
+    before, after = map(statistics.median, zip(*pairs, strict=True))
+    ratio = statistics.median(new / old for old, new in pairs)
+    print(f"{name:46}{before:9.2f}{after:9.2f}{ratio:7.2f}", flush=True)
+
+
 def compare(name: str, old: Version, new: Version, command: list[str]) -> None:
     for kind, rounds in (("miss", MISS_ROUNDS), ("hit", HIT_ROUNDS)):
         is_hit = kind == "hit"
         pairs = [(old.measure(command, is_hit), new.measure(command, is_hit))
                  for _ in range(rounds)]
-        before, after = (statistics.median(times) * 1e3 for times in zip(*pairs, strict=True))
-        print(f"{name:14}{kind:6}{before:9.1f}{after:9.1f}{after / before:7.2f}", flush=True)
+        print_row(f"{name}, {kind}", [(before * 1e3, after * 1e3) for before, after in pairs])
         time.sleep(SETTLE_SECONDS)
 
 
@@ -113,8 +119,7 @@ def compare_bench(binaries: list[Path], arguments: str, pattern: str) -> None:
             for name, microseconds in found:
                 rows[name][column].append(float(microseconds))
     for name, columns in rows.items():
-        before, after = map(statistics.median, columns)
-        print(f"{name:46}{before:9.2f}{after:9.2f}{after / before:7.2f}", flush=True)
+        print_row(name, list(zip(*columns, strict=True)))
 
 
 def main() -> None:
@@ -129,7 +134,7 @@ def main() -> None:
             compare_bench(binaries, arguments, pattern)
         return
     with running(binaries[0]) as old, running(binaries[1]) as new:
-        print(f"{'CPU, ms':20}{'old':>9}{'new':>9}{'ratio':>7}")
+        print(f"{'CPU, ms':46}{'old':>9}{'new':>9}{'ratio':>7}")
         compare("cargo test", old, new, CARGO_TEST)
         compare(f"{INPUTS} inputs", old, new, READ_INPUTS)
 
