@@ -133,6 +133,8 @@ def main() -> None:
         for arguments, pattern in bench.items():
             compare_bench(binaries, arguments, pattern)
         return
+    if not all(binary.name.startswith("evalmesh") for binary in binaries):
+        sys.exit("the names of both binaries must begin with `evalmesh`, or they cache no parts")
     with running(binaries[0]) as old, running(binaries[1]) as new:
         print(f"{'CPU, ms':46}{'old':>9}{'new':>9}{'ratio':>7}")
         compare("cargo test", old, new, CARGO_TEST)
