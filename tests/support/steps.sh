@@ -57,7 +57,11 @@ run_untaken() {
     shift
     for line in "$@"; do
         number=$((number + 1))
-        mkdir "$taken/$number" 2>/dev/null || continue
+        if ! mkdir "$taken/$number" 2>/dev/null; then
+            [[ ! -d $taken/$number ]] || continue
+            echo "== FAILED to start, since $taken cannot be written: $line" >&2
+            return 1
+        fi
         read -ra words <<<"$line"
         # In a lane of its own, since `||` would turn off `set -e` within a function.
         start "${words[@]}"
