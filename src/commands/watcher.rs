@@ -201,6 +201,8 @@ struct AccessedPath {
     exposure: Exposure,
     /// Whether all programs that accessed it overwrite their outputs whatever they find.
     is_lenient: bool,
+    /// Whether all others were runners or linters, which examine a report before they replace it.
+    may_be_report: bool,
     /// Whether all accesses were probes; see [`Watcher::is_probe`].
     is_probed: bool,
     /// Whether it was read other than as a makefile, so that its comments count.

@@ -140,11 +140,15 @@ impl PartRule {
 
     /// Whether it uses a jobserver with these arguments, and an ignored variable names one.
     pub(crate) fn is_given_jobserver(&self, args: &[String], env: &[(OsString, OsString)]) -> bool {
-        let names_one = |(name, value): &(OsString, OsString)| {
+        args.iter().any(|arg| any_matches(&self.jobserver_with, arg)) && self.has_jobserver(env)
+    }
+
+    /// Whether an ignored variable names a jobserver.
+    pub(crate) fn has_jobserver(&self, env: &[(OsString, OsString)]) -> bool {
+        env.iter().any(|(name, value)| {
             any_matches(&self.ignored_variables, name.as_encoded_bytes())
                 && value.to_string_lossy().contains("--jobserver-")
-        };
-        args.iter().any(|arg| any_matches(&self.jobserver_with, arg)) && env.iter().any(names_one)
+        })
     }
 
     /// Whether its tool is a compiler whose arguments count, if that runs under `outer`. Those that

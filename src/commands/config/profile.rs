@@ -7,6 +7,7 @@
 //! Invariant: every profile is part of the key of an answer, so a corrected rule retires the
 //! answers that were recorded under the old one.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::sync::LazyLock;
@@ -196,6 +197,8 @@ pub(crate) enum GitUse {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Build {
     pub(crate) targets: Targets,
+    /// Patterns of the paths of files that it has built, which must lie in one of its caches.
+    pub(crate) own_files: Vec<String>,
     /// Whether it runs a job again when the job's command line changes.
     pub(crate) tracks_commands: bool,
     /// A variable of a job that names a folder. The tool stores the job's output beside it.
@@ -211,6 +214,8 @@ pub(crate) struct Build {
     pub(crate) newer_words: Vec<String>,
     /// Further variables that affect what is built.
     pub(crate) variables: Vec<String>,
+    /// Variables that it sets for its jobs, each with the options that give the value.
+    pub(crate) option_variables: BTreeMap<String, Vec<String>>,
     /// Variables that affect what is built only if the project's own sources name them.
     pub(crate) harmless: Vec<String>,
     /// Patterns of the paths of files in which it finds variables for its jobs.

@@ -19,7 +19,7 @@ use super::identity::{self, Identity};
 use super::locations::{is_plain, portable_text};
 use super::search_path::{self, SearchPath};
 use super::streams::Streams;
-use super::variables::{self, LAYOUT, SHELL_VARIABLES, UNLISTED_VARIABLES, Variables};
+use super::variables::{self, JOBSERVER, LAYOUT, SHELL_VARIABLES, UNLISTED_VARIABLES, Variables};
 use super::way;
 use crate::commands::config::part::{Part, PartKind, PartRule, TestFile};
 use crate::commands::config::patterns::{Glob, any_matches};
@@ -246,6 +246,7 @@ impl Question {
         let Some(reads) = &part.rule.reads else { return self };
         let options = self.argv.iter().filter(|arg| any_matches(&reads.layout_options, arg));
         part.unkeyed.push((LAYOUT, options.fold(streams, Key::with).finish()));
+        part.unkeyed.push((JOBSERVER, Digest::of(&[part.rule.has_jobserver(&self.env).into()])));
         self.streams = Streams { is_merged: false, terminals: [false; 2], ..self.streams };
         if !reads.variables.is_empty() {
             part.unkeyed.push((UNLISTED_VARIABLES, self.variables.digest()));

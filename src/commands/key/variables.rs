@@ -24,6 +24,7 @@ use crate::memo::state::BaseDirs;
 
 /// The names of the inputs for what a compiler's key lacks; see `Part::unkeyed`.
 pub(crate) const UNLISTED_VARIABLES: &str = "(those that its profile does not list)";
+pub(crate) const JOBSERVER: &str = "(the jobserver)";
 pub(crate) const LAYOUT: &str = "(the terminal)";
 /// The variables that any shell changes.
 pub(super) const SHELL_VARIABLES: [&str; 3] = ["_", "OLDPWD", "SHLVL"];

@@ -44,6 +44,8 @@ pub(crate) enum Unrecordable {
     Fifo(PathBuf),
     /// It renamed an existing directory, whose contents were not tracked.
     MovedDirectory(PathBuf),
+    /// A build tool used this file of an earlier build, whose origin is not tracked there.
+    UntrackedBuild(PathBuf),
     /// This argument asks that it really runs.
     AlwaysRuns(String),
     /// This pattern of its declared inputs matches no file.
@@ -139,6 +141,9 @@ impl Unrecordable {
                 " (if that is a cache or a log, add it to `scratch` in evalmesh.toml)"
             }
             Self::Untracked(Untracked::StandardInput) => " (add `< /dev/null` if it needs none)",
+            Self::UntrackedBuild(_) => {
+                " (build in the usual directory, and keep that out of `ignore` and `scratch`)"
+            }
             Self::Unwatched => " (raise the limits in /proc/sys/fs/inotify)",
             Self::Secret(_) => " (`without_variables` in evalmesh.toml withholds a variable)",
             _ => "",
@@ -167,6 +172,9 @@ impl fmt::Display for Unrecordable {
             Self::RunningProgram(path) => write!(f, "it wrote to {}, which runs", path.display()),
             Self::Fifo(path) => write!(f, "it opened the pipe {}", path.display()),
             Self::MovedDirectory(path) => write!(f, "it moved the folder {}", path.display()),
+            Self::UntrackedBuild(path) => {
+                write!(f, "the sources of {} are not tracked", path.display())
+            }
             Self::AlwaysRuns(option) => write!(f, "with {option} it runs each time"),
             Self::UnmatchedInput(pattern) => {
                 write!(f, "`{pattern}` in the inputs of evalmesh.toml matches no file")

@@ -8,9 +8,12 @@ use std::path::{Path, PathBuf};
 
 use super::processes::Use;
 use super::{Exposure, Watcher, exists};
+use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::Contents;
-use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::key::input::{self, Input, Inputs, Kind};
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::workspace::rules::PathKind;
+use crate::id::Digest;
 use crate::memo::state;
 
 #[derive(Default)]
@@ -26,6 +29,10 @@ struct Looks {
     by_tool: bool,
     /// The most that any program has done, other than the tool and the compilers that it starts.
     others_use: Option<OthersUse>,
+    /// Whether one of those is no linter or test runner, which may merely walk through the cache.
+    is_sought: bool,
+    /// The state in which one of those has read it, before the command could change it.
+    read_state: Option<Digest>,
     /// Whether a compiler has read it, and it is no intermediate file.
     is_source: bool,
 }
@@ -56,10 +63,23 @@ impl BuiltCaches {
 }
 
 impl Watcher<'_> {
+    /// Sources become inputs through the origins of what was built from them, and only files in a
+    /// known cache have origins. So an edit would go unnoticed if a tool found its work elsewhere.
+    pub(super) fn reject_untracked_build(&mut self, path: &Path, resolved: &Path) {
+        let name = path.as_os_str().as_encoded_bytes();
+        if self.processes.tool().is_some_and(|tool| any_matches(&tool.build.own_files, name))
+            && self.kind(resolved) != PathKind::Cache(Contents::Built)
+            && self.stat.is_file(resolved)
+            && !self.is_own_change(resolved)
+        {
+            self.mark_unrecordable(Unrecordable::UntrackedBuild(resolved.to_owned()));
+        }
+    }
+
     /// Notes an access to a path in the cache of a build tool.
     pub(super) fn note_look(&mut self, path: &Path, exposure: Exposure) {
         self.note_leftover(path, exposure);
-        let (by_tool, by_other) = (self.processes.tool().is_some(), self.is_other_program());
+        let (by_tool, by_other) = (self.is_owner(), self.is_other_program());
         let is_read = exposure == Exposure::Content;
         let compiles = self.processes.traits().compiles || !by_tool && !by_other;
         let is_source = is_read && compiles && !self.built_caches.is_intermediate(path);
@@ -71,6 +91,7 @@ impl Watcher<'_> {
             self.processes.add_use(|| Use::Missing(path.into()));
         }
 
+        let reads_old_state = by_other && is_read && !self.is_own_change(path);
         let paths = &mut self.built_caches.paths;
         if !paths.contains_key(path) {
             paths.insert(
@@ -84,6 +105,10 @@ impl Watcher<'_> {
         if by_other {
             let used = if is_read { OthersUse::Read } else { OthersUse::Examined };
             looks.others_use = looks.others_use.max(Some(used));
+            looks.is_sought |= !self.processes.traits().is_runner();
+        }
+        if reads_old_state && !looks.by_tool && self.stat.is_file(path) {
+            looks.read_state.get_or_insert_with(|| input::of_state(path));
         }
     }
 
@@ -96,13 +121,18 @@ impl Watcher<'_> {
         }
     }
 
-    /// Whether the current process is neither a build tool nor one of its compilers: a job that
+    /// Whether the current process is a tool that builds into a cache. make is only a guest there.
+    fn is_owner(&self) -> bool {
+        self.processes.tool().is_some_and(|tool| !tool.profile.caches.is_empty())
+    }
+
+    /// Whether the current process is neither such a tool nor one of its compilers: a job that
     /// starts nothing that was built. Those open the libraries of other builds too, in vain.
     fn is_other_program(&self) -> bool {
         let unit = self.processes.unit();
         let is_own_compiler = !self.processes.units[unit].runs_built_program
             && self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty());
-        self.processes.tool().is_none() && !is_own_compiler
+        !self.is_owner() && !is_own_compiler
     }
 
     /// Whether a file that the command wrote lies in the cache, but in none of the directories that
@@ -121,8 +151,7 @@ impl Watcher<'_> {
             let is_listed = looks.others_use == Some(OthersUse::Listed);
             let is_locked = caches.is_locked(path);
             let counts = if caches.locked_dirs.is_empty() {
-                // A linter or test runner of another language may merely walk through the cache.
-                only_by_others && looks.others_use == Some(OthersUse::Read)
+                only_by_others && (looks.is_sought || looks.others_use == Some(OthersUse::Read))
             } else {
                 !is_locked || only_by_others || is_listed || looks.is_source
             };
@@ -137,9 +166,15 @@ impl Watcher<'_> {
                 continue;
             }
             if self.is_own_change(path) {
+                // A replay does not repeat the change, so the file must be both as it was found
+                // and as it was left.
+                if let Some(state) = looks.read_state.filter(|_| only_by_others) {
+                    inputs.insert(Input::at(Kind::State, path, dirs), state);
+                    inputs.extend([Input::at(Kind::Stamp, path, dirs).now(dirs)]);
+                }
                 continue;
             }
-            let kind = if path.is_file() {
+            let kind = if path.is_file() || only_by_others && path.is_symlink() {
                 Kind::State
             } else if is_listed {
                 Kind::Listing

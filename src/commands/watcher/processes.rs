@@ -49,6 +49,13 @@ pub(super) struct Traits<'a> {
     pub(super) first_probe: RefCell<Option<PathBuf>>,
 }
 
+impl Traits<'_> {
+    /// Whether it is itself a test runner or linter, and not a script or a test that one starts.
+    pub(super) fn is_runner(&self) -> bool {
+        self.profiles.iter().any(|it| !it.checks.is_empty() && it.build.is_none())
+    }
+}
+
 /// A build tool, one of its jobs, or the rest of the command.
 #[derive(Default)]
 pub(super) struct Unit<'a> {
@@ -337,7 +344,8 @@ impl<'a> Processes<'a> {
                 traits.git = traits.git.max(profile.git);
             }
             if let (Some(build), None) = (&profile.build, &self.units[unit].tool) {
-                let env = Arc::new(Environment::new(&program.env, args, self.dirs));
+                let env = Environment::new(&program.env, args, self.dirs);
+                let env = Arc::new(env.with_options(&build.option_variables, args));
                 unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));
             }
             traits.profiles.push(profile);

@@ -30,14 +30,24 @@ impl Watcher<'_> {
             return;
         }
         let handled = self.handled_accesses.entry((self.current_process, access)).or_default();
-        if self.unrecordable.is_some() || handled.contains(path.as_os_str()) {
+        if self.unrecordable.is_some() {
+            return;
+        }
+        if handled.contains(path.as_os_str()) {
+            // A file's own version does not show later that a directory above it was swapped.
+            let file = self.accessed.get(path).filter(|it| it.version != Version::Other);
+            if file.is_some_and(|known| self.is_disturbed(path, known)) {
+                self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
+            }
             return;
         }
         let resolved = self.track(path, access);
         // Another process may create a file or add an entry, and undo that before the end.
         let is_absent =
             |path| self.accessed.get(path).is_some_and(|it| it.version == Version::Absent);
-        if access != Access::List && !resolved.as_ref().is_some_and(is_absent) {
+        let is_read_by_alias = access == Access::Read && resolved.as_deref() != Some(path);
+        if access != Access::List && !is_read_by_alias && !resolved.as_ref().is_some_and(is_absent)
+        {
             let handled = self.handled_accesses.entry((self.current_process, access));
             handled.or_default().insert(path.into());
         }
@@ -52,6 +62,7 @@ impl Watcher<'_> {
         let follows_last_symlink =
             !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
         let resolved = self.resolve(path, follows_last_symlink)?;
+        self.reject_untracked_build(path, &resolved);
         self.note_start_of_node(&resolved, access);
         // Tracking a scan of `.git` would invalidate the answer at every commit.
         if self.is_source_search(&resolved, access) || self.is_index_refresh(&resolved) {
@@ -153,6 +164,7 @@ impl Watcher<'_> {
         let is_kept =
             traits.profiles.iter().any(|it| any_matches(&it.keeps, name.as_encoded_bytes()));
         let mut is_lenient = traits.overwrites_outputs && !is_kept;
+        let mut may_be_report = is_lenient || traits.is_runner();
         let is_makefile = self.processes.tool().is_some_and(|tool| {
             tool.build.has_make_comments
                 && any_matches(&tool.build.scripts, name.as_encoded_bytes())
@@ -172,6 +184,7 @@ impl Watcher<'_> {
             }
             known.exposure = known.exposure.max(exposure);
             known.is_lenient &= is_lenient;
+            known.may_be_report &= may_be_report;
             known.is_data |= is_data;
             known.is_probed &= is_probed || sees_only_type;
             if known.kind == Kind::State || sees_only_type || known.kind == Kind::Stamp && !is_read
@@ -179,6 +192,7 @@ impl Watcher<'_> {
                 return;
             }
             (exposure, is_lenient) = (known.exposure, known.is_lenient);
+            may_be_report = known.may_be_report;
             is_probed &= known.kind == Kind::Type || known.is_probed;
             if fingerprint(known.kind, path) != known.fingerprint && !self.rules.is_disposable(path)
             {
@@ -209,6 +223,7 @@ impl Watcher<'_> {
             modified,
             exposure,
             is_lenient,
+            may_be_report,
             is_probed,
             is_data,
         };

@@ -6,7 +6,7 @@
 use super::Watcher;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::{Input, Inputs, Kind};
-use crate::commands::key::variables::LAYOUT;
+use crate::commands::key::variables::{JOBSERVER, LAYOUT};
 use crate::commands::watcher::output::Output;
 use crate::observe::Program;
 
@@ -51,8 +51,12 @@ impl Watcher<'_> {
         let needs_terminal = !self.is_quiet_compiler || toolchain == Toolchain::Unknown;
         let mut inputs = if needs_terminal { self.replay_inputs.clone() } else { Inputs::new() };
         for (name, fingerprint) in self.question.part.iter().flat_map(|part| &part.unkeyed) {
-            let counts =
-                if *name == LAYOUT { needs_terminal } else { toolchain > Toolchain::System };
+            let counts = match *name {
+                LAYOUT => needs_terminal,
+                // gcc's linker optimizes objects that were compiled for it, even without `-flto`.
+                JOBSERVER => toolchain == Toolchain::Unknown,
+                _ => toolchain > Toolchain::System,
+            };
             if counts {
                 inputs.insert(Input::new(Kind::Variable, name), *fingerprint);
             }

@@ -32,6 +32,19 @@ impl Environment {
         Self(all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs))).collect())
     }
 
+    /// Adds the variables that the tool sets for its jobs, each from one of the given options.
+    pub(crate) fn with_options(
+        mut self,
+        variables: &BTreeMap<String, Vec<String>>,
+        args: &[String],
+    ) -> Self {
+        for (name, options) in variables {
+            let value = options.iter().find_map(|option| value_of(option, args));
+            self.0.extend(value.map(|value| (name.clone(), Digest::of(value.as_bytes()))));
+        }
+        self
+    }
+
     /// Adds that the tool has found these files of settings.
     pub(crate) fn with_settings<'a>(
         &self,
@@ -57,6 +70,14 @@ impl Environment {
     }
 }
 
+/// The value of an option, as in `-j2`, `-j 2` or `--jobs=2`.
+fn value_of<'a>(option: &str, args: &'a [String]) -> Option<&'a str> {
+    args.iter().enumerate().find_map(|(index, arg)| match arg.strip_prefix(option)? {
+        "" => args.get(index + 1).map(String::as_str),
+        joined => Some(joined.trim_start_matches('=')),
+    })
+}
+
 fn settings_files(args: &[String]) -> impl Iterator<Item = &str> {
     let separate = args.windows(2).filter(|pair| pair[0] == "--config").map(|pair| &*pair[1]);
     let joined = args.iter().filter_map(|arg| arg.strip_prefix(CONFIG));
@@ -73,6 +94,14 @@ fn assignment(arg: &str) -> Option<(&str, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_value_of_an_option_is_found_in_each_spelling() {
+        for line in ["test -j2 a", "test -j 2 a", "test -j=2 a"] {
+            let args: Vec<_> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!([value_of("-j", &args), value_of("--jobs", &args)], [Some("2"), None]);
+        }
+    }
 
     #[test]
     fn assignments_are_told_from_options() {

@@ -72,3 +72,20 @@ class Forgiven(Case):
         self.assertTrue(self.passes("./ruff").is_replayed)
         self.write({".git/info/exclude": ""})
         self.assert_fails_as_bare("./ruff")
+
+    def test_a_check_examines_the_file_that_it_overwrites(self):
+        self.checkout({
+            "evalmesh.toml": 'checks = ["./job"]\n',
+            "job": "#!/bin/sh\ntest ! -s log && echo > log\n",
+            "log": "",
+        })
+        self.passes("./job")
+        self.assert_fails_as_bare("./job")
+
+    @needs("ctest")
+    def test_a_test_reads_a_file_beside_the_logs_of_ctest(self):
+        data = "Testing/Temporary/data"
+        self.checkout({"CTestTestfile.cmake": f"add_test(probe grep good {data})\n", data: "good"})
+        self.passes("ctest")
+        self.write({data: "bad"})
+        self.assert_fails_as_bare("ctest")

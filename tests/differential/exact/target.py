@@ -122,3 +122,62 @@ assert!(std::process::Command::new("sh").arg("job").status().unwrap().success())
         for _ in range(2):
             self.passes("cargo nextest list")
             self.prepare("rm -r target")
+
+    @needs("cargo")
+    def test_an_edit_counts_wherever_the_build_is(self):
+        for name, setup, option in [
+            ("validated", "true", "--target-dir target/nextest"),
+            ("root", "true", "--target-dir ."),
+            ("linked", "mkdir ../real target; ln -s ../../real target/debug", ""),
+            ("scratch", """echo 'scratch = ["target"]' > evalmesh.toml""", ""),
+            ("ignored", """echo 'ignore = ["target"]' > evalmesh.toml""", ""),
+        ]:
+            with self.subTest(name):
+                self.checkout(crate({"src/lib.rs": ""}), name)
+                self.prepare(f"{setup}; cargo check {option}")
+                self.assertIn("are not tracked", self.passes(f"cargo check {option}").stderr)
+                self.write({"src/lib.rs": "broken"})
+                self.assert_fails_as_bare(f"cargo check {option}")
+
+    @needs("cargo", "make")
+    def test_make_has_a_rule_for_a_report(self):
+        rules = "check: lint target/report\nlint:\n\tcargo check\ntarget/report:\n\techo > $@\n"
+        self.checkout(crate({"src/lib.rs": "", "Makefile": rules}))
+        for _ in range(2):
+            self.passes("make check")
+            self.prepare("test -f target/report && rm -r target")
+
+    @needs("cargo", "make")
+    def test_a_file_appears_that_a_check_has_looked_for(self):
+        for subcommand, look in [("check", "test -z $(wildcard target/debug/extra)"),
+                                 ("tree", "test ! -e target/debug/extra")]:
+            with self.subTest(subcommand):
+                rules = f"check: lint\n\t{look}\nlint:\n\tcargo {subcommand}\n"
+                self.checkout(crate({"src/lib.rs": "", "Makefile": rules}), subcommand)
+                self.passes("make check")
+                self.write({"target/debug/extra": ""})
+                self.assert_fails_as_bare("make check")
+
+    @needs("cargo", "make")
+    def test_a_check_reads_through_a_link_or_consumes_a_file(self):
+        for name, setup, job in [
+            ("link", "ln -sfn ../$DIR target/data", "grep good target/data/file"),
+            ("consumed", "cp $DIR/file target", "grep good target/file && rm target/file"),
+        ]:
+            with self.subTest(name):
+                self.checkout(crate({
+                    "src/lib.rs": "", "one/file": "good", "two/file": "bad",
+                    "Makefile": f"check:\n\tcargo check\n\t{job}\n",
+                }), name)
+                self.prepare(f"mkdir target; {setup}", DIR="one")
+                self.passes("make check")
+                self.prepare(setup, DIR="two")
+                self.assert_fails_as_bare("make check")
+
+    @needs("cargo")
+    def test_a_build_script_has_seen_another_number_of_jobs(self):
+        self.checkout(crate_with_script('assert_eq!(std::env::var("NUM_JOBS").unwrap(), "2");'))
+        self.passes("cargo check -j2")
+        self.passes("cargo check -j1")
+        self.prepare("cargo clean")
+        self.assert_fails_as_bare("cargo check -j1")

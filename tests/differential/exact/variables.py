@@ -174,6 +174,18 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
         self.prepare("rm liba.rlib a.d")
         self.assertNotIn("jobserver", self.passes("make").stderr)
 
+    @needs("gcc", "make", "x86-64")
+    def test_a_linker_optimizes_without_being_told(self):
+        self.checkout({
+            "a.c": "int f(int); int main(int count) { return f(count); }\n",
+            "b.c": "__attribute__((noipa)) int f(int count) { return count; }\n",
+            "Makefile": "all:\n\t+gcc a.o b.o --param lto-min-partition=1 -o app\n",
+        })
+        self.prepare("gcc -O2 -flto -c a.c b.c")
+        for command in ["make", "make -j2"]:
+            self.assertEqual("serial" in self.passes(command).stderr,
+                             "serial" in self.bare(command).stderr)
+
     def test_a_nested_run_of_an_outside_script_reads_an_ambient_variable(self):
         self.checkout({
             "../bin/stamp": sh('echo "$BUILD_ID"'),

@@ -360,3 +360,13 @@ std::fs::read_to_string("conf").unwrap().parse().unwrap() }\n""",
         self.prepare("printf 2 > conf; rm -r target")
         self.passes("cargo build --release")
         self.assertEqual([self.read("conf"), self.prepare("target/release/app")], ["2", "2"])
+
+    def test_a_directory_is_swapped_and_swapped_back(self):
+        # One process reads twice, and starts no program in between.
+        read = "read line < a/dir/file; echo $line >&2"
+        pause = 'pause() { echo "paused $1"; until [ -e "gates/$1" ]; do :; done; }'
+        job = sh(pause, read, "pause one", read, "pause two")
+        self.checkout({"job": job, "a/dir/file": "1\n", "b/dir/file": "2\n"})
+        swap = dict.fromkeys(["one", "two"], lambda: self.prepare("mv a c; mv b a; mv c b"))
+        self.assertIn("1\n2\n", self.passes("./job", meanwhile=swap).stderr)
+        self.assertIn("1\n1\n", self.passes("./job").stderr)

@@ -156,13 +156,12 @@ impl Watcher<'_> {
         let is_rebuilt = exposure < Exposure::Content && exists && accessed.is_lenient && !is_dir;
         // The answer stays valid for the next run, although the file exists by then.
         let is_new_lock_file = !existed && exists && self.rules.is_lock_file(path);
+        let is_report = self.question.is_check && accessed.may_be_report;
         match exposure {
             _ if self.rules.is_disposable(path) => Exposure::Nothing,
             _ if is_scratch_file || is_rebuilt || is_new_lock_file => Exposure::Nothing,
-            // A test or linter overwrote its last report without reading it.
-            Exposure::Metadata if exists && !is_dir && self.question.is_check => {
-                Exposure::Existence
-            }
+            // A runner or linter overwrote its last report without reading it.
+            Exposure::Metadata if exists && !is_dir && is_report => Exposure::Existence,
             _ => exposure,
         }
     }
