@@ -13,7 +13,7 @@ exempt=(benches/commands.py examples/guests/build.sh tests/drivers.sh tests/gpu/
 
 install_python_tools() {
     [[ -x $tools/venv/bin/pip ]] || python3 -m venv "$tools/venv"
-    "$tools/venv/bin/pip" install --quiet "${python_tools[@]}"
+    "$tools/venv/bin/pip" install --quiet --no-compile "${python_tools[@]}"
 }
 
 # Unpacks Debian 12's package, which needs no root. Other systems use their own shellcheck.

@@ -30,6 +30,7 @@ rm -rf "$target/doc/evalmesh" "$target/doc/evalmesh.json"
 # `--examples` turns on the dev-dependencies' features, so that clippy's dependencies are reused.
 RUSTDOC=$target/api/rustdoc RUSTC_WORKSPACE_WRAPPER=$target/api/rustc \
     RUSTDOCFLAGS='-D warnings -Z unstable-options --output-format json --document-hidden-items' \
-    cargo doc --locked --quiet --no-deps --all-features --lib --examples --target-dir "$target"
+    cargo doc --locked --quiet --no-deps --all-features --lib --examples --profile test \
+    --target-dir "$target"
 exec python3 -B tests/compat/api/main.py "${1:-check}" "$target/doc/evalmesh.json" Cargo.toml \
     tests/compat/api-*.txt
