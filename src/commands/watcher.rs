@@ -18,6 +18,7 @@ mod compilers;
 pub(super) mod cost;
 pub(super) mod declared;
 mod finish;
+mod guests;
 mod hidden;
 pub(super) mod interference;
 mod last_stat;
@@ -51,6 +52,7 @@ use self::built_caches::BuiltCaches;
 use self::compilers::{Compilers, Hidden};
 use self::cost::{Cost, Stopwatch};
 pub(super) use self::finish::{Changed, Observed};
+use self::guests::Guests;
 use self::interference::Writes;
 use self::last_stat::LastStat;
 use self::leftovers::Leftovers;
@@ -111,6 +113,7 @@ pub(super) struct Watcher<'a> {
     /// What only a replay depends on, such as the width of the terminal.
     replay_inputs: Inputs,
     built_caches: BuiltCaches,
+    guests: Guests,
     leftovers: Leftovers,
     locking: Locking,
     /// The files whose times a generator such as `cmake` has compared.
@@ -419,6 +422,7 @@ impl<'a> Watcher<'a> {
             other_inputs: Inputs::new(),
             replay_inputs: Inputs::new(),
             built_caches: BuiltCaches::default(),
+            guests: Guests::default(),
             leftovers: Leftovers::default(),
             locking: Locking::default(),
             compared: BTreeSet::new(),

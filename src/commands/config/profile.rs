@@ -214,8 +214,10 @@ pub(crate) struct Build {
     pub(crate) newer_words: Vec<String>,
     /// Further variables that affect what is built.
     pub(crate) variables: Vec<String>,
+    /// Patterns of the paths of files in which it notes the variables that its jobs have read.
+    pub(crate) variable_lists: Vec<String>,
     /// Variables that it sets for its jobs, each with the options that give the value.
-    pub(crate) option_variables: BTreeMap<String, Vec<String>>,
+    pub(crate) job_variables: BTreeMap<String, Vec<String>>,
     /// Variables that affect what is built only if the project's own sources name them.
     pub(crate) harmless: Vec<String>,
     /// Patterns of the paths of files in which it finds variables for its jobs.

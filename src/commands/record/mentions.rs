@@ -105,6 +105,9 @@ pub(crate) fn find(
                 && question.cwd.starts_with(&dirs.workspace) => {}
         _ => {
             names.add_variables(&observed.served_code);
+            for list in observed.variable_lists.iter().flat_map(fs::read) {
+                names.add_variables(&list);
+            }
             found.extend(names.add_read_files(observed, &printed_locations));
             found.extend(named_outside(&observed.read_outside, dirs));
             if question.part.is_some() {

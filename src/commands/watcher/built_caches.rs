@@ -2,6 +2,7 @@
 //! `target/release/app` that a test starts. Unlike the rest of the cache, they are inputs.
 //!
 //! A tool locks the directories that it builds into. There it looks at all that it would build.
+//! `guests` adds the states in which other programs have first found such paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,11 +10,8 @@ use std::path::{Path, PathBuf};
 use super::processes::Use;
 use super::{Exposure, Watcher, exists};
 use crate::commands::config::patterns::any_matches;
-use crate::commands::config::profile::Contents;
-use crate::commands::key::input::{self, Input, Inputs, Kind};
+use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::reasons::unrecordable::Unrecordable;
-use crate::commands::workspace::rules::PathKind;
-use crate::id::Digest;
 use crate::memo::state;
 
 #[derive(Default)]
@@ -29,18 +27,13 @@ struct Looks {
     by_tool: bool,
     /// The most that any program has done, other than the tool and the compilers that it starts.
     others_use: Option<OthersUse>,
-    /// Whether one of those is no linter or test runner, which may merely walk through the cache.
-    is_sought: bool,
-    /// The state in which one of those has read it, before the command could change it.
-    read_state: Option<Digest>,
     /// Whether a compiler has read it, and it is no intermediate file.
     is_source: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum OthersUse {
-    Examined,
-    Read,
+    Accessed,
     Listed,
 }
 
@@ -55,7 +48,20 @@ impl BuiltCaches {
         self.locked_dirs.iter().any(|dir| path.starts_with(dir))
     }
 
-    /// Whether it is further below such a directory, among the tool's intermediate files. The
+    pub(super) fn is_seen_by_tool(&self, path: &Path) -> bool {
+        self.paths.get(path).is_some_and(|looks| looks.by_tool)
+    }
+
+    /// Whether it is a directory that the tool or its jobs make if it is missing.
+    pub(super) fn is_tool_dir(&self, path: &Path) -> bool {
+        let inner =
+            path.ancestors().take_while(|it| it.parent().is_some_and(|up| self.is_locked(up)));
+        inner.chain([path]).any(|dir| self.is_seen_by_tool(dir))
+            && path.is_dir()
+            && !path.is_symlink()
+    }
+
+    /// Whether it is further below a locked directory, among the tool's intermediate files. The
     /// directory itself has the results, of other commands too.
     pub(super) fn is_intermediate(&self, path: &Path) -> bool {
         path.ancestors().nth(2).is_some_and(|dir| self.is_locked(dir))
@@ -66,9 +72,11 @@ impl Watcher<'_> {
     /// Sources become inputs through the origins of what was built from them, and only files in a
     /// known cache have origins. So an edit would go unnoticed if a tool found its work elsewhere.
     pub(super) fn reject_untracked_build(&mut self, path: &Path, resolved: &Path) {
+        let Some(build) = self.processes.tool().map(|tool| tool.build) else { return };
         let name = path.as_os_str().as_encoded_bytes();
-        if self.processes.tool().is_some_and(|tool| any_matches(&tool.build.own_files, name))
-            && self.kind(resolved) != PathKind::Cache(Contents::Built)
+        if self.is_owner()
+            && !self.kind(resolved).is_built()
+            && (any_matches(&build.own_files, name) || self.rules.needs_origin(path))
             && self.stat.is_file(resolved)
             && !self.is_own_change(resolved)
         {
@@ -91,7 +99,6 @@ impl Watcher<'_> {
             self.processes.add_use(|| Use::Missing(path.into()));
         }
 
-        let reads_old_state = by_other && is_read && !self.is_own_change(path);
         let paths = &mut self.built_caches.paths;
         if !paths.contains_key(path) {
             paths.insert(
@@ -103,12 +110,7 @@ impl Watcher<'_> {
         looks.by_tool |= by_tool;
         looks.is_source |= is_source;
         if by_other {
-            let used = if is_read { OthersUse::Read } else { OthersUse::Examined };
-            looks.others_use = looks.others_use.max(Some(used));
-            looks.is_sought |= !self.processes.traits().is_runner();
-        }
-        if reads_old_state && !looks.by_tool && self.stat.is_file(path) {
-            looks.read_state.get_or_insert_with(|| input::of_state(path));
+            looks.others_use.get_or_insert(OthersUse::Accessed);
         }
     }
 
@@ -128,7 +130,7 @@ impl Watcher<'_> {
 
     /// Whether the current process is neither such a tool nor one of its compilers: a job that
     /// starts nothing that was built. Those open the libraries of other builds too, in vain.
-    fn is_other_program(&self) -> bool {
+    pub(super) fn is_other_program(&self) -> bool {
         let unit = self.processes.unit();
         let is_own_compiler = !self.processes.units[unit].runs_built_program
             && self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty());
@@ -138,10 +140,21 @@ impl Watcher<'_> {
     /// Whether a file that the command wrote lies in the cache, but in none of the directories that
     /// the tool has made there. Somebody has asked for it, as for `target/coverage`.
     pub(super) fn is_product_in_cache(&self, path: &Path) -> bool {
-        let is_built = |path: &Path| self.rules.kind(path) == PathKind::Cache(Contents::Built);
-        let is_of_tool = |dir: &Path| self.built_caches.paths.get(dir).is_some_and(|it| it.by_tool);
+        let is_built = |path: &Path| self.rules.kind(path).is_built();
+        let is_of_tool = |dir: &Path| self.built_caches.is_seen_by_tool(dir);
         let mut below_root = path.ancestors().take_while(|it| it.parent().is_some_and(is_built));
-        is_built(path) && !below_root.any(is_of_tool) && path.is_file()
+        is_built(path) && !below_root.any(is_of_tool) && (path.is_file() || path.is_symlink())
+    }
+
+    /// The files in which the tools have noted the variables that their jobs read.
+    pub(super) fn variable_lists(&self) -> Vec<PathBuf> {
+        let builds = self.question.project.profiles().iter().filter_map(|it| it.build.as_ref());
+        let patterns: Vec<_> = builds.flat_map(|build| build.variable_lists.clone()).collect();
+        let paths = self.built_caches.paths.keys().chain(self.writers.keys());
+        paths
+            .filter(|it| any_matches(&patterns, it.as_os_str().as_encoded_bytes()))
+            .cloned()
+            .collect()
     }
 
     pub(super) fn expected_in_caches(&self) -> Inputs {
@@ -151,7 +164,8 @@ impl Watcher<'_> {
             let is_listed = looks.others_use == Some(OthersUse::Listed);
             let is_locked = caches.is_locked(path);
             let counts = if caches.locked_dirs.is_empty() {
-                only_by_others && (looks.is_sought || looks.others_use == Some(OthersUse::Read))
+                // The tool has built nothing, perhaps because a dependency is missing there.
+                looks.by_tool && path.parent().is_some_and(|dir| self.rules.kind(dir).is_built())
             } else {
                 !is_locked || only_by_others || is_listed || looks.is_source
             };
@@ -166,15 +180,9 @@ impl Watcher<'_> {
                 continue;
             }
             if self.is_own_change(path) {
-                // A replay does not repeat the change, so the file must be both as it was found
-                // and as it was left.
-                if let Some(state) = looks.read_state.filter(|_| only_by_others) {
-                    inputs.insert(Input::at(Kind::State, path, dirs), state);
-                    inputs.extend([Input::at(Kind::Stamp, path, dirs).now(dirs)]);
-                }
                 continue;
             }
-            let kind = if path.is_file() || only_by_others && path.is_symlink() {
+            let kind = if path.is_file() {
                 Kind::State
             } else if is_listed {
                 Kind::Listing

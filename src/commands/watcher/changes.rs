@@ -169,7 +169,9 @@ impl Watcher<'_> {
                     self.cleared.insert(path.to_owned());
                 }
                 // In a temporary directory too: a clean-up must run once there is something.
-                if !matches!(self.kind(path), PathKind::Cache(_)) {
+                if matches!(self.kind(path), PathKind::Cache(_)) {
+                    self.note_guest(path, Exposure::Existence);
+                } else {
                     self.track_access(path, Exposure::Existence);
                 }
                 true
@@ -267,6 +269,7 @@ impl Watcher<'_> {
         }
         // The change needs its directory.
         if let Some(dir) = path.parent().filter(|_| kind == PathKind::Cache(Contents::Built)) {
+            self.note_guest(dir, Exposure::Metadata);
             self.note_look(dir, Exposure::Metadata);
         }
         if matches!(kind, PathKind::Ordinary | PathKind::Temporary) {

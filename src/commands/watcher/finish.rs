@@ -80,6 +80,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) former_texts: FormerTexts,
     /// The code and the settings that a test file has got from its runner.
     pub(in crate::commands) served_code: Vec<u8>,
+    /// The files in which its build tools have noted the variables that their jobs read.
+    pub(in crate::commands) variable_lists: Vec<PathBuf>,
     /// The portable names of the paths that a test file has made and removed again.
     pub(in crate::commands) temporary_paths: Vec<bytes::Bytes>,
     /// The files of which only the type counts, unless the project's code names them or has one of
@@ -154,6 +156,7 @@ impl Watcher<'_> {
         self.add_listed_changes(&mut inputs);
         inputs.extend(self.other_inputs.clone());
         inputs.extend(self.expected_in_caches());
+        inputs.extend(self.inputs_of_guests()?);
         inputs.extend(self.time_orders());
         let temporary = self.free_temporary_paths();
         let temporary_paths = temporary.keys().map(|input| input.name.clone()).collect();
@@ -174,6 +177,7 @@ impl Watcher<'_> {
         let has_run_own_code = self.has_run_own_code();
         left.extend(self.replay_conditions(has_run_own_code));
         if doubt.is_some() {
+            read.extend(self.possible_sources());
             self.add_times(&mut inputs);
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
@@ -201,6 +205,7 @@ impl Watcher<'_> {
             read_outside,
             former_texts: std::mem::take(&mut self.former_texts),
             served_code: std::mem::take(&mut self.of_test_file.served_code),
+            variable_lists: self.variable_lists(),
             temporary_paths,
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
@@ -257,6 +262,7 @@ impl Watcher<'_> {
     /// the command left them. `written` has the files that it wrote and all that it removed.
     fn left_behind(&self, written: &[PathBuf], has_doubt: bool) -> Inputs {
         let left = written.iter().chain(self.changed.keys().filter(|path| exists(path)));
+        let left = left.chain(self.changed_below.iter().filter(|path| path.is_symlink()));
         let left = left.filter(|path| !self.rules.is_restored(path));
         let used = self.cache_files.iter().filter(|path| !self.rules.is_installed(path));
         // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only while

@@ -60,7 +60,7 @@ impl Watcher<'_> {
     }
 
     /// Whether the current process belongs to a build script whose directory is or holds `path`.
-    fn is_in_script_folder(&self, path: &Path) -> bool {
+    pub(super) fn is_in_script_folder(&self, path: &Path) -> bool {
         let units = self.processes.ancestors(self.processes.unit());
         let mut folders = units.filter_map(|it| self.processes.units[it].script_folder.as_ref());
         folders.any(|folder| path.starts_with(folder))

@@ -119,6 +119,9 @@ pub(super) enum Use {
     Built(Box<Path>),
     /// A path in such a cache at which a build script found nothing.
     Missing(Box<Path>),
+    /// A directory in such a cache that a guest has found, and one that it has listed.
+    CacheDir(Box<Path>),
+    CacheListing(Box<Path>),
     Path(Rc<Path>),
     Listing(Rc<Path>),
     Program(Rc<OsStr>),
@@ -345,7 +348,7 @@ impl<'a> Processes<'a> {
             }
             if let (Some(build), None) = (&profile.build, &self.units[unit].tool) {
                 let env = Environment::new(&program.env, args, self.dirs);
-                let env = Arc::new(env.with_options(&build.option_variables, args));
+                let env = Arc::new(env.with_options(&build.job_variables, args));
                 unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));
             }
             traits.profiles.push(profile);

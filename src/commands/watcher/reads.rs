@@ -235,6 +235,7 @@ impl Watcher<'_> {
             self.cache_files.insert(path.to_owned());
         }
         self.note_need(path);
+        self.note_guest(path, exposure);
         if contents == Contents::PythonBytecode {
             self.stopwatch.on_compiled();
         }
@@ -292,7 +293,10 @@ impl Watcher<'_> {
     /// Makes a directory and the names and types of its entries inputs.
     pub(super) fn track_listing(&mut self, dir: &Path) {
         self.track_access(dir, Exposure::Metadata);
-        self.note_listing_in_cache(dir);
+        if matches!(self.kind(dir), PathKind::Cache(_)) {
+            self.note_listing_in_cache(dir);
+            self.note_listing_by_guest(dir);
+        }
         self.note_listed_leftovers(dir);
         let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
         if searched.any(|it| it == dir)

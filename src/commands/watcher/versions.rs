@@ -66,12 +66,16 @@ impl Version {
 }
 
 impl Watcher<'_> {
+    /// Whether the command has changed this very path, and not only made a directory above it.
+    pub(super) fn is_own_work(&self, path: &Path) -> bool {
+        self.was_absent.contains_key(path)
+            || self.changed_below.contains(path)
+            || self.moved_entries.contains(path)
+    }
+
     /// What is in a directory that the command has made is no input, so it must be its own work.
     pub(super) fn reject_foreign(&mut self, path: &Path) {
-        let is_own = self.was_absent.contains_key(path)
-            || self.changed_below.contains(path)
-            || self.moved_entries.contains(path);
-        if !is_own && self.must_be_own_work(path) && exists(path) {
+        if !self.is_own_work(path) && self.must_be_own_work(path) && exists(path) {
             self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
     }

@@ -39,8 +39,10 @@ impl Environment {
         args: &[String],
     ) -> Self {
         for (name, options) in variables {
-            let value = options.iter().find_map(|option| value_of(option, args));
-            self.0.extend(value.map(|value| (name.clone(), Digest::of(value.as_bytes()))));
+            let values: Vec<_> = options.iter().flat_map(|it| values_of(it, args)).collect();
+            if !values.is_empty() {
+                self.0.insert(name.clone(), Digest::of(values.join(" ").as_bytes()));
+            }
         }
         self
     }
@@ -70,11 +72,15 @@ impl Environment {
     }
 }
 
-/// The value of an option, as in `-j2`, `-j 2` or `--jobs=2`.
-fn value_of<'a>(option: &str, args: &'a [String]) -> Option<&'a str> {
-    args.iter().enumerate().find_map(|(index, arg)| match arg.strip_prefix(option)? {
-        "" => args.get(index + 1).map(String::as_str),
-        joined => Some(joined.trim_start_matches('=')),
+/// All that may be the value of an option, as in `-j2`, `-qj 2` or `--jobs=2`.
+fn values_of<'a>(option: &'a str, args: &'a [String]) -> impl Iterator<Item = &'a str> {
+    let letters = |arg: &'a str| arg.strip_prefix('-').filter(|rest| !rest.starts_with('-'));
+    args.iter().enumerate().filter_map(move |(index, arg)| {
+        let rest = match letters(option) {
+            Some(letter) => letters(arg)?.split_once(letter)?.1,
+            None => arg.strip_prefix(option)?,
+        };
+        Some(if rest.is_empty() { args.get(index + 1)? } else { rest.trim_start_matches('=') })
     })
 }
 
@@ -97,9 +103,10 @@ mod tests {
 
     #[test]
     fn the_value_of_an_option_is_found_in_each_spelling() {
-        for line in ["test -j2 a", "test -j 2 a", "test -j=2 a"] {
+        for line in ["test -j2 a", "test -j 2 a", "test -qj2 a", "test --jobs=2 --json"] {
             let args: Vec<_> = line.split(' ').map(str::to_owned).collect();
-            assert_eq!([value_of("-j", &args), value_of("--jobs", &args)], [Some("2"), None]);
+            let values: Vec<_> = values_of("-j", &args).chain(values_of("--jobs", &args)).collect();
+            assert_eq!(values, ["2"], "{line}");
         }
     }
 

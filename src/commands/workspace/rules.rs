@@ -28,6 +28,13 @@ pub(crate) enum PathKind {
     Ignored,
 }
 
+impl PathKind {
+    /// Whether it is in a cache whose files need a known origin.
+    pub(crate) fn is_built(self) -> bool {
+        self == Self::Cache(Contents::Built)
+    }
+}
+
 /// The places of the profiles that apply to one command.
 pub(crate) struct Rules<'a> {
     question: &'a Question,
@@ -140,6 +147,24 @@ impl<'a> Rules<'a> {
         } else {
             PathKind::Ordinary
         }
+    }
+
+    /// Whether a build tool would take a file at this path for its own work, whatever the project's
+    /// settings say and wherever symlinks lead.
+    pub(crate) fn needs_origin(&self, path: &Path) -> bool {
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        self.built_cache_of(path).is_some_and(|cache| !any_matches(&cache.validated, name))
+    }
+
+    /// Whether a path is in a build tool's cache, and only `validated` says that it is not built.
+    pub(crate) fn is_validated_in_build(&self, path: &Path) -> bool {
+        self.built_cache_of(path).is_some()
+            && self.kind(path) == PathKind::Cache(Contents::Validated)
+            && !self.is_in(&self.scratch, path)
+    }
+
+    fn built_cache_of(&self, path: &Path) -> Option<&'a Cache> {
+        self.cache_of(path).map(|(cache, _)| cache).filter(|it| it.contents == Contents::Built)
     }
 
     /// The names that caches have in `dir`, whether or not they are there.

@@ -8,6 +8,7 @@ from .adopted import Adopted
 from .directories import Directories
 from .flags import Flags
 from .forgiven import Forgiven
+from .guests import Guests
 from .hosts import Hosts
 from .neighbors import Neighbors
 from .outside import Outside
@@ -23,7 +24,7 @@ from .ways import Ways
 from .writers import Writers
 
 __all__ = [
-    "Adopted", "Directories", "Flags", "Forgiven", "Hosts", "Neighbors", "Outside", "Paths",
-    "Processes", "Runners", "Sources", "Target", "Times", "Variables", "WarmBuilds", "Ways",
-    "Writers",
+    "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Neighbors", "Outside",
+    "Paths", "Processes", "Runners", "Sources", "Target", "Times", "Variables", "WarmBuilds",
+    "Ways", "Writers",
 ]

@@ -158,21 +158,39 @@ assert!(std::process::Command::new("sh").arg("job").status().unwrap().success())
                 self.write({"target/debug/extra": ""})
                 self.assert_fails_as_bare("make check")
 
-    @needs("cargo", "make")
-    def test_a_check_reads_through_a_link_or_consumes_a_file(self):
-        for name, setup, job in [
-            ("link", "ln -sfn ../$DIR target/data", "grep good target/data/file"),
-            ("consumed", "cp $DIR/file target", "grep good target/file && rm target/file"),
-        ]:
+    @needs("cargo")
+    def test_the_documentation_is_behind_a_symlink(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        self.prepare("mkdir target public; ln -s ../public target/doc")
+        self.passes("cargo doc -q")
+        self.passes("cargo doc")
+        self.write({"src/lib.rs": "broken"})
+        self.assert_fails_as_bare("cargo doc")
+
+    @needs("cargo")
+    def test_an_ambient_variable_counts_after_a_bare_build(self):
+        test = '#[test] fn probe() { std::env::var("TERM_PROGRAM").unwrap(); }\n'
+        self.checkout(crate({"src/lib.rs": test}))
+        self.prepare(f"{TEST} --no-run")
+        self.passes(TEST, TERM_PROGRAM="a")
+        self.assert_fails_as_bare(TEST)
+
+    @needs("cargo")
+    def test_cargo_knows_that_a_dependency_reads_an_ambient_variable(self):
+        script = """fn main() { println!("cargo:rerun-if-env-changed=BUILD_ID");
+std::env::var("BUILD_ID").unwrap(); }"""
+        for name, file, code in [("macro", "src/lib.rs", 'pub const A: &str = env!("BUILD_ID");'),
+                                 ("script", "build.rs", script)]:
             with self.subTest(name):
                 self.checkout(crate({
-                    "src/lib.rs": "", "one/file": "good", "two/file": "bad",
-                    "Makefile": f"check:\n\tcargo check\n\t{job}\n",
-                }), name)
-                self.prepare(f"mkdir target; {setup}", DIR="one")
-                self.passes("make check")
-                self.prepare(setup, DIR="two")
-                self.assert_fails_as_bare("make check")
+                    "src/lib.rs": "", "../q/Cargo.toml": '[workspace]\n[package]\nname = "q"\n',
+                    "../q/src/lib.rs": "", f"../q/{file}": code,
+                }, '[dependencies.q]\npath = "../q"\n'), name)
+                cold_and_warm = ["cargo check", "cargo check -q"]
+                for command in cold_and_warm:
+                    self.passes(command, BUILD_ID="1")
+                for command in cold_and_warm:
+                    self.assert_fails_as_bare(command)
 
     @needs("cargo")
     def test_a_build_script_has_seen_another_number_of_jobs(self):

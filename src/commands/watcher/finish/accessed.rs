@@ -159,6 +159,8 @@ impl Watcher<'_> {
         let is_report = self.question.is_check && accessed.may_be_report;
         match exposure {
             _ if self.rules.is_disposable(path) => Exposure::Nothing,
+            // It was examined before its tool started, and a replay does not build it.
+            _ if self.rules.kind(path).is_built() => exposure,
             _ if is_scratch_file || is_rebuilt || is_new_lock_file => Exposure::Nothing,
             // A runner or linter overwrote its last report without reading it.
             Exposure::Metadata if exists && !is_dir && is_report => Exposure::Existence,

@@ -93,6 +93,13 @@ impl Watcher<'_> {
         doubt.or_else(|| self.doubt_about_updates(read))
     }
 
+    /// What takes the place of the sources if those are in doubt: the files whose times a tool has
+    /// compared with its cache, and those that other programs have found in there.
+    pub(super) fn possible_sources(&self) -> impl Iterator<Item = PathBuf> {
+        let timed = self.accessed.iter().filter(|(_, it)| it.kind == Kind::Type && !it.is_probed);
+        timed.map(|(path, _)| path).chain(self.guests.paths()).filter(|it| it.is_file()).cloned()
+    }
+
     /// The doubts about files in caches that no recipe shows.
     fn doubt_about_caches(&self, read: &BTreeSet<PathBuf>) -> Option<Doubt> {
         if let Some(file) = &self.doubted_bytecode {

@@ -200,6 +200,14 @@ impl Watcher<'_> {
                 let is_own = writers.is_some_and(|it| it.iter().any(|unit| job.contains(unit)));
                 (!is_own && path.is_file()).then(|| Input::at(Kind::State, path, dirs).now(dirs))
             }
+            Use::CacheDir(dir) => {
+                let counts = !self.is_own_work(dir) && !self.built_caches.is_tool_dir(dir);
+                counts.then(|| Input::at(Kind::Existence, dir, dirs).now(dirs))
+            }
+            Use::CacheListing(dir) => {
+                let counts = dir.is_dir() && !self.built_caches.is_intermediate(dir);
+                counts.then(|| Input::at(Kind::Listing, dir, dirs).now(dirs))
+            }
             Use::Program(name) => self.program(name),
             Use::Missing(path) => {
                 let is_still = !exists(path) && !self.was_absent.contains_key(&**path);
