@@ -107,6 +107,7 @@ pub(crate) fn find(
             names.add_variables(&observed.served_code);
             for list in observed.variable_lists.iter().flat_map(fs::read) {
                 names.add_variables(&list);
+                names.variables.extend(variables::has_word(&list, "PATH").then(|| "PATH".into()));
             }
             found.extend(names.add_read_files(observed, &printed_locations));
             found.extend(named_outside(&observed.read_outside, dirs));

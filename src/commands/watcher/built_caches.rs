@@ -25,16 +25,11 @@ pub(super) struct BuiltCaches {
 struct Looks {
     was_absent: bool,
     by_tool: bool,
-    /// The most that any program has done, other than the tool and the compilers that it starts.
-    others_use: Option<OthersUse>,
+    /// By any program but the tool and the compilers that it starts.
+    by_other: bool,
+    is_listed: bool,
     /// Whether a compiler has read it, and it is no intermediate file.
     is_source: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum OthersUse {
-    Accessed,
-    Listed,
 }
 
 impl BuiltCaches {
@@ -44,21 +39,27 @@ impl BuiltCaches {
     }
 
     /// Whether a path is in a directory that the command builds into.
-    fn is_locked(&self, path: &Path) -> bool {
+    pub(super) fn is_locked(&self, path: &Path) -> bool {
         self.locked_dirs.iter().any(|dir| path.starts_with(dir))
     }
 
-    pub(super) fn is_seen_by_tool(&self, path: &Path) -> bool {
+    fn is_seen_by_tool(&self, path: &Path) -> bool {
         self.paths.get(path).is_some_and(|looks| looks.by_tool)
     }
 
-    /// Whether it is a directory that the tool or its jobs make if it is missing.
-    pub(super) fn is_tool_dir(&self, path: &Path) -> bool {
-        let inner =
-            path.ancestors().take_while(|it| it.parent().is_some_and(|up| self.is_locked(up)));
-        inner.chain([path]).any(|dir| self.is_seen_by_tool(dir))
-            && path.is_dir()
-            && !path.is_symlink()
+    /// Whether the tool has seen to a path, so that a guest finds it the same in a clean build.
+    pub(super) fn is_provided(&self, path: &Path) -> bool {
+        !self.locked_dirs.is_empty() && self.is_seen_by_tool(path)
+    }
+
+    /// Whether it is or lies in an intermediate directory in which the tool has examined a file.
+    pub(super) fn is_dir_of_job(&self, path: &Path) -> bool {
+        let is_used = |dir: &Path| {
+            let mut below =
+                self.paths.range(dir.to_owned()..).take_while(|it| it.0.starts_with(dir));
+            below.any(|(_, looks)| looks.by_tool)
+        };
+        path.is_dir() && path.ancestors().take_while(|dir| self.is_intermediate(dir)).any(is_used)
     }
 
     /// Whether it is further below a locked directory, among the tool's intermediate files. The
@@ -109,22 +110,21 @@ impl Watcher<'_> {
         let Some(looks) = paths.get_mut(path) else { return };
         looks.by_tool |= by_tool;
         looks.is_source |= is_source;
-        if by_other {
-            looks.others_use.get_or_insert(OthersUse::Accessed);
-        }
+        looks.by_other |= by_other;
     }
 
     /// Notes that a directory is listed, after [`Self::note_look`].
     pub(super) fn note_listing_in_cache(&mut self, dir: &Path) {
-        if self.is_other_program()
+        // The tool lists sources there, such as those of a generated package.
+        if (self.is_other_program() || self.is_owner() && !self.built_caches.is_locked(dir))
             && let Some(looks) = self.built_caches.paths.get_mut(dir)
         {
-            looks.others_use = Some(OthersUse::Listed);
+            looks.is_listed = true;
         }
     }
 
     /// Whether the current process is a tool that builds into a cache. make is only a guest there.
-    fn is_owner(&self) -> bool {
+    pub(super) fn is_owner(&self) -> bool {
         self.processes.tool().is_some_and(|tool| !tool.profile.caches.is_empty())
     }
 
@@ -137,13 +137,27 @@ impl Watcher<'_> {
         !self.is_owner() && !is_own_compiler
     }
 
-    /// Whether a file that the command wrote lies in the cache, but in none of the directories that
+    /// A path and its ancestors within a cache, without the cache's own directory.
+    fn below_root<'p>(&self, path: &'p Path) -> impl Iterator<Item = &'p Path> {
+        let is_built = |dir: &Path| self.rules.kind(dir).is_built();
+        path.ancestors().take_while(move |it| it.parent().is_some_and(is_built))
+    }
+
+    /// Whether a path is where the tool has its jobs write, as in `debug/deps` and `doc`.
+    pub(super) fn is_work_of_jobs(&self, path: &Path) -> bool {
+        let caches = &self.built_caches;
+        let is_for_jobs = |dir: &Path| {
+            caches.is_seen_by_tool(dir) && !caches.locked_dirs.iter().any(|it| it.starts_with(dir))
+        };
+        caches.is_intermediate(path) || self.below_root(path).any(is_for_jobs)
+    }
+
+    /// Whether a path that the command made lies in the cache, but in none of the directories that
     /// the tool has made there. Somebody has asked for it, as for `target/coverage`.
     pub(super) fn is_product_in_cache(&self, path: &Path) -> bool {
-        let is_built = |path: &Path| self.rules.kind(path).is_built();
-        let is_of_tool = |dir: &Path| self.built_caches.is_seen_by_tool(dir);
-        let mut below_root = path.ancestors().take_while(|it| it.parent().is_some_and(is_built));
-        is_built(path) && !below_root.any(is_of_tool) && (path.is_file() || path.is_symlink())
+        self.rules.kind(path).is_built()
+            && !self.below_root(path).chain([path]).any(|it| self.built_caches.is_seen_by_tool(it))
+            && (path.is_file() || path.is_symlink() || path.is_dir() && self.guests.has_found(path))
     }
 
     /// The files in which the tools have noted the variables that their jobs read.
@@ -160,14 +174,13 @@ impl Watcher<'_> {
     pub(super) fn expected_in_caches(&self) -> Inputs {
         let (dirs, caches, mut inputs) = (&self.question.dirs, &self.built_caches, Inputs::new());
         for (path, looks) in &caches.paths {
-            let only_by_others = looks.others_use.is_some() && !looks.by_tool;
-            let is_listed = looks.others_use == Some(OthersUse::Listed);
+            let only_by_others = looks.by_other && !looks.by_tool;
             let is_locked = caches.is_locked(path);
             let counts = if caches.locked_dirs.is_empty() {
                 // The tool has built nothing, perhaps because a dependency is missing there.
                 looks.by_tool && path.parent().is_some_and(|dir| self.rules.kind(dir).is_built())
             } else {
-                !is_locked || only_by_others || is_listed || looks.is_source
+                !is_locked || only_by_others || looks.is_listed || looks.is_source
             };
             if !counts {
                 continue;
@@ -184,7 +197,7 @@ impl Watcher<'_> {
             }
             let kind = if path.is_file() {
                 Kind::State
-            } else if is_listed {
+            } else if looks.is_listed {
                 Kind::Listing
             } else if only_by_others && !is_locked {
                 Kind::Existence

@@ -324,11 +324,13 @@ impl Watcher<'_> {
         }
     }
 
-    /// Like [`Self::track_access`], but skips tool caches and temporary directories, where commands
-    /// pick arbitrary unused names.
+    /// Like [`Self::track_access`], but skips temporary directories and a tool's own cache, where
+    /// commands pick arbitrary unused names.
     fn track_if_ordinary(&mut self, path: &Path, exposure: Exposure) {
-        if self.kind(path) == PathKind::Ordinary {
-            self.track_access(path, exposure);
+        match self.kind(path) {
+            PathKind::Ordinary => self.track_access(path, exposure),
+            PathKind::Cache(_) => self.note_guest(path, exposure),
+            PathKind::Temporary | PathKind::Ignored => {}
         }
     }
 

@@ -30,6 +30,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+pub(super) use self::accessed::is_random;
 pub(in crate::commands) use self::written::Changed;
 use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
 use crate::commands::config::profile::Contents;
@@ -176,6 +177,7 @@ impl Watcher<'_> {
         let mut left = self.left_behind(&written, doubt.is_some());
         let has_run_own_code = self.has_run_own_code();
         left.extend(self.replay_conditions(has_run_own_code));
+        read.extend(self.guests.files());
         if doubt.is_some() {
             read.extend(self.possible_sources());
             self.add_times(&mut inputs);
@@ -262,7 +264,7 @@ impl Watcher<'_> {
     /// the command left them. `written` has the files that it wrote and all that it removed.
     fn left_behind(&self, written: &[PathBuf], has_doubt: bool) -> Inputs {
         let left = written.iter().chain(self.changed.keys().filter(|path| exists(path)));
-        let left = left.chain(self.changed_below.iter().filter(|path| path.is_symlink()));
+        let left = left.chain(self.changed_below.iter().filter(|path| self.guests.has_found(path)));
         let left = left.filter(|path| !self.rules.is_restored(path));
         let used = self.cache_files.iter().filter(|path| !self.rules.is_installed(path));
         // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only while

@@ -8,103 +8,170 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::finish::is_random;
 use super::processes::Use;
-use super::{Exposure, Watcher, exists};
+use super::versions::{Version, stamp_of};
+use super::{Exposure, FastSet, Watcher, exists, fingerprint};
 use crate::commands::config::part::PartKind;
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
+use crate::memo::contents::Stamp;
 use crate::memo::state;
 
-/// The fingerprints at the first access.
 #[derive(Default)]
 pub(super) struct Guests {
-    found: BTreeMap<PathBuf, (Input, Digest)>,
-    listed: BTreeMap<PathBuf, (Input, Digest)>,
+    found: BTreeMap<PathBuf, Found>,
+    listed: BTreeMap<PathBuf, Listed>,
+    /// The directories that a linter or test runner has listed in its search for sources.
+    walked: FastSet<PathBuf>,
+}
+
+/// A path at its first access.
+struct Found {
+    kind: Kind,
+    fingerprint: Digest,
+    version: Version,
+    /// Whether a guest may have done more than to see if there is something to replace.
+    is_examined: bool,
+}
+
+/// A directory at its first listing.
+struct Listed {
+    /// `None` if the command had made it.
+    fingerprint: Option<Digest>,
+    stamp: Option<Stamp>,
 }
 
 impl Guests {
-    pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        self.found.keys()
+    pub(super) fn has_found(&self, path: &Path) -> bool {
+        self.found.contains_key(path)
+    }
+
+    /// The files whose content counts.
+    pub(super) fn files(&self) -> impl Iterator<Item = PathBuf> {
+        let files = self.found.iter().filter(|(_, it)| it.kind == Kind::State && it.is_examined);
+        files.map(|(path, _)| path.clone())
     }
 }
 
 impl Watcher<'_> {
     /// Notes an access to a path in a cache.
     pub(super) fn note_guest(&mut self, path: &Path, exposure: Exposure) {
-        // A linter or test runner of another language may merely walk through the cache.
-        let may_walk = exposure < Exposure::Content && self.processes.traits().is_runner();
-        if may_walk || self.built_caches.is_seen_by_tool(path) || !self.is_guest_at(path) {
+        if self.built_caches.is_provided(path)
+            || !self.is_guest_at(path)
+            || exposure < Exposure::Content && self.is_passing_by(path)
+        {
             return;
         }
-        let is_file = self.stat.of(path).is_ok_and(|it| !it.is_dir());
-        if !self.built_caches.is_intermediate(path) && self.stat.of(path).is_ok() {
-            let used = if is_file { Use::Built } else { Use::CacheDir };
-            self.processes.add_use(|| used(path.into()));
+        let entry = self.stat.of(path);
+        let (kind, used) = match &entry {
+            Err(_) => (Kind::Existence, Use::Missing(path.into())),
+            Ok(it) if it.is_dir() => (Kind::Type, Use::CacheDir(path.into())),
+            Ok(_) => (Kind::State, Use::Built(path.into())),
+        };
+        if !self.built_caches.is_intermediate(path) {
+            self.processes.add_use(|| used);
         }
-        if !self.guests.found.contains_key(path) && !self.is_own_work(path) {
-            let (kind, dirs) =
-                (if is_file { Kind::State } else { Kind::Existence }, &self.question.dirs);
-            self.guests.found.insert(path.to_owned(), Input::at(kind, path, dirs).now(dirs));
+        if self.is_own_work(path) {
+            return;
+        }
+        let version = Version::of_entry(&entry);
+        let found = self.guests.found.entry(path.to_owned()).or_insert_with(|| Found {
+            kind,
+            fingerprint: fingerprint(kind, path),
+            version,
+            is_examined: false,
+        });
+        found.is_examined |= exposure == Exposure::Content
+            || exposure == Exposure::Metadata && !self.processes.traits().overwrites_outputs;
+        if !found.version.is_same(version) {
+            self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
     }
 
     /// Notes that a directory in a cache is listed.
     pub(super) fn note_listing_by_guest(&mut self, dir: &Path) {
         let (traits, dirs) = (self.processes.traits(), &self.question.dirs);
-        if traits.is_runner() || traits.compiles || !self.is_guest_at(dir) {
+        if !self.is_guest_at(dir) || traits.compiles && self.built_caches.is_locked(dir) {
+            return;
+        }
+        if self.is_passing_by(dir) {
+            self.guests.walked.insert(dir.to_owned());
             return;
         }
         self.processes.add_use(|| Use::CacheListing(dir.into()));
         if !self.guests.listed.contains_key(dir) {
-            // Next time the directory may be there already, with more entries.
-            let input = if self.is_new(dir) {
-                (Input::at(Kind::Existence, dir, dirs), state::absent())
-            } else {
-                Input::at(Kind::Listing, dir, dirs).now(dirs)
-            };
-            self.guests.listed.insert(dir.to_owned(), input);
+            let (stamp, listing) = (stamp_of(dir), Input::at(Kind::Listing, dir, dirs));
+            let fingerprint = (!self.is_new(dir)).then(|| listing.fingerprint(dirs));
+            self.guests.listed.insert(dir.to_owned(), Listed { fingerprint, stamp });
         }
     }
 
     /// Whether the current process is a guest at this path. A build script is at home in its
     /// directory, and so are compilers and test runners among the files that they validate.
     fn is_guest_at(&mut self, path: &Path) -> bool {
-        if !self.is_other_program() || self.is_in_script_folder(path) {
+        let traits = self.processes.traits();
+        if self.is_owner() || self.is_in_script_folder(path) {
             return false;
         }
+        if !self.kind(path).is_built() {
+            return self.is_other_program()
+                && !traits.compiles
+                && !self.starts_tests()
+                && self.rules.is_validated_in_build(path);
+        }
+        // A compiler's job also runs macros, and the programs that it has made of doctests.
+        self.is_other_program() || !self.is_work_of_jobs(path) || self.is_new(&traits.executable)
+    }
+
+    fn starts_tests(&self) -> bool {
         let traits = self.processes.traits();
-        let mut parts = traits.profiles.iter().flat_map(|profile| &profile.parts);
-        let validates = traits.compiles || parts.any(|rule| rule.kind == PartKind::Test);
-        self.kind(path).is_built() || !validates && self.rules.is_validated_in_build(path)
+        traits.profiles.iter().flat_map(|it| &it.parts).any(|rule| rule.kind == PartKind::Test)
+    }
+
+    /// Whether a linter or test runner only comes across a path, on a walk from the cache's root.
+    fn is_passing_by(&mut self, path: &Path) -> bool {
+        let Some(parent) = path.parent() else { return false };
+        (self.processes.traits().is_runner() || self.starts_tests())
+            && (self.guests.walked.contains(parent)
+                || !matches!(self.kind(parent), PathKind::Cache(_)))
     }
 
     /// The inputs for what guests have found.
     pub(super) fn inputs_of_guests(&self) -> Result<Inputs, Unrecordable> {
         let (dirs, mut inputs) = (&self.question.dirs, Inputs::new());
-        for (path, (input, then)) in &self.guests.found {
-            if self.built_caches.is_tool_dir(path) {
+        // Such a name is another one in each run.
+        let is_scratch = |path: &Path| {
+            path.ancestors().any(|it| self.is_own_work(it) && is_random(it) && !exists(it))
+        };
+        for (path, found) in &self.guests.found {
+            let (at, existed) = (|kind| Input::at(kind, path, dirs), found.kind != Kind::Existence);
+            let is_changed = self.is_own_work(path);
+            if !is_changed && !found.version.is_same(Version::of_entry(&self.stat.of(path))) {
+                return Err(Unrecordable::ChangedDuringRun(path.clone()));
+            }
+            if self.built_caches.is_dir_of_job(path) || !existed && is_scratch(path) {
                 continue;
             }
-            if !self.is_own_work(path) {
-                if input.fingerprint(dirs) != *then {
-                    return Err(Unrecordable::ChangedDuringRun(path.clone()));
-                }
-            } else if !input::is_absent(*then) {
-                inputs.extend([Input::at(Kind::Stamp, path, dirs).now(dirs)]);
+            inputs.extend((is_changed && existed).then(|| at(Kind::Stamp).now(dirs)));
+            if !existed || is_changed && !found.is_examined {
+                inputs.insert(at(Kind::Existence), input::existence(found.fingerprint));
+            } else {
+                inputs.insert(at(found.kind), found.fingerprint);
             }
-            inputs.insert(input.clone(), *then);
         }
-        for (dir, (input, then)) in &self.guests.listed {
-            if input.kind == Kind::Listing
-                && input.fingerprint(dirs) != *then
-                && !self.changed.keys().any(|path| path.starts_with(dir))
-            {
-                return Err(Unrecordable::ChangedDuringRun(dir.clone()));
-            }
-            // A directory that was made and removed again has another name in each run.
-            if input.kind == Kind::Listing || exists(dir) {
-                inputs.insert(input.clone(), *then);
+        for (dir, listed) in &self.guests.listed {
+            if let Some(fingerprint) = listed.fingerprint {
+                let is_own = || self.changed.keys().any(|path| path.starts_with(dir));
+                if stamp_of(dir) != listed.stamp && !is_own() {
+                    return Err(Unrecordable::ChangedDuringRun(dir.clone()));
+                }
+                inputs.insert(Input::at(Kind::Listing, dir, dirs), fingerprint);
+            } else if !is_scratch(dir) {
+                // Next time it may be there already, with more entries.
+                inputs.insert(Input::at(Kind::Existence, dir, dirs), state::absent());
             }
         }
         Ok(inputs)

@@ -53,7 +53,7 @@ impl Version {
         self.is_same(Self::of_entry(&fs::symlink_metadata(path)))
     }
 
-    fn is_same(self, now: Self) -> bool {
+    pub(super) fn is_same(self, now: Self) -> bool {
         match (self, now) {
             // Each name that comes or goes changes the ctime, as in the stores of pnpm and uv.
             (

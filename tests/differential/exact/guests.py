@@ -22,6 +22,9 @@ class Guests(Case):
             ("directory", "mkdir debug/logs", "echo > debug/logs/a", "rm -r debug/logs"),
             ("default", "true", "cd debug; [ -e a ] || echo x > a; grep x a", "echo > debug/a"),
             ("listed", "true", 'mkdir -p new; test -z "$(ls new)"', "echo > new/a"),
+            ("lock", "true", "mkdir lock; rmdir lock", "mkdir lock"),
+            ("deep", "mkdir -p debug/examples/a", "cd debug/examples/a", "rm -r debug"),
+            ("type", "mkdir a", "test -d a", "rmdir a; touch a"),
             ("validated", "cp -r ../one nextest", "grep good nextest/file", "echo > nextest/file"),
         ]:
             with self.subTest(name):
@@ -39,11 +42,53 @@ class Guests(Case):
                 self.assert_fails_as_bare("./job")
 
     @needs("cargo")
-    def test_a_link_is_a_product(self):
-        self.check_after_cargo("first", "ln -s ../src latest")
-        for _ in range(2):
-            self.passes("./job")
-            self.prepare("rm target/latest")
+    def test_a_listing_is_changed_and_changed_back(self):
+        job = "cd ..; ls target/dir; ./pause one; ls target/dir; ./pause two"
+        self.check_after_cargo("first", job, "mkdir dir")
+        extra = self.here / "target/dir/extra"
+        self.passes("./job", meanwhile={"one": extra.touch, "two": extra.unlink})
+        self.assertNotIn("extra", self.passes("./job").stdout)
+
+    @needs("cargo")
+    def test_links_and_directories_are_products(self):
+        for name, job in [("link", "ln -s ../src latest"), ("directory", "mkdir latest")]:
+            self.check_after_cargo(name, job)
+            for _ in range(2):
+                self.passes("./job")
+                self.prepare("rm -r target/latest")
+
+    @needs("cargo")
+    def test_a_log_counts_only_by_its_existence_if_it_is_removed(self):
+        self.check_after_cargo("first", "unlink log; date +%N > log", "touch log")
+        self.passes("./job")
+        self.assertTrue(self.passes("./job").is_replayed)
+
+    @needs("cargo")
+    def test_a_script_in_the_place_of_a_test_looks(self):
+        self.checkout(crate({
+            "src/lib.rs": "", "runner": sh("test ! -e target/debug/extra"),
+            ".cargo/config.toml": "[target.'cfg(unix)']\nrunner = './runner'\n",
+        }))
+        self.passes("cargo test")
+        self.write({"target/debug/extra": ""})
+        self.assert_fails_as_bare("cargo test")
+
+    @needs("cargo")
+    def test_a_program_of_another_build_reads_an_ambient_variable(self):
+        self.check_after_cargo("first", "debug/app")
+        self.write({"src/main.rs": 'fn main() { std::env::var(concat!("ED", "ITOR")).unwrap(); }'})
+        self.passes("cargo build")
+        self.passes("./job", EDITOR="a")
+        self.assert_fails_as_bare("./job")
+
+    @needs("cargo")
+    def test_a_generated_package_gains_a_file(self):
+        self.check_after_cargo("first", "cargo check --manifest-path q/Cargo.toml --all-targets")
+        self.write({"target/q/Cargo.toml": '[workspace]\n[package]\nname = "q"\n',
+                    "target/q/tests/a.rs": ""})
+        self.passes("./job")
+        self.write({"target/q/tests/b.rs": "broken"})
+        self.assert_fails_as_bare("./job")
 
     @needs("cargo")
     def test_a_scratch_file_keeps_no_check_from_hitting(self):

@@ -93,11 +93,12 @@ impl Watcher<'_> {
         doubt.or_else(|| self.doubt_about_updates(read))
     }
 
-    /// What takes the place of the sources if those are in doubt: the files whose times a tool has
-    /// compared with its cache, and those that other programs have found in there.
+    /// What takes the place of the sources of a cache's files, if those are in doubt: all files
+    /// whose times a tool may have compared with them.
     pub(super) fn possible_sources(&self) -> impl Iterator<Item = PathBuf> {
-        let timed = self.accessed.iter().filter(|(_, it)| it.kind == Kind::Type && !it.is_probed);
-        timed.map(|(path, _)| path).chain(self.guests.paths()).filter(|it| it.is_file()).cloned()
+        let uses_cache = self.derived.values().any(|derived| derived.is_in_cache);
+        let examined = self.accessed.iter().filter(move |(_, it)| uses_cache && !it.is_probed);
+        examined.map(|(path, _)| path).filter(|path| path.is_file()).cloned()
     }
 
     /// The doubts about files in caches that no recipe shows.

@@ -201,8 +201,8 @@ impl Watcher<'_> {
                 (!is_own && path.is_file()).then(|| Input::at(Kind::State, path, dirs).now(dirs))
             }
             Use::CacheDir(dir) => {
-                let counts = !self.is_own_work(dir) && !self.built_caches.is_tool_dir(dir);
-                counts.then(|| Input::at(Kind::Existence, dir, dirs).now(dirs))
+                let counts = !self.is_own_work(dir) && !self.built_caches.is_provided(dir);
+                counts.then(|| Input::at(Kind::Type, dir, dirs).now(dirs))
             }
             Use::CacheListing(dir) => {
                 let counts = dir.is_dir() && !self.built_caches.is_intermediate(dir);
