@@ -49,16 +49,24 @@ fn install() -> io::Result<PathBuf> {
 fn own_directory(parent: &Path) -> io::Result<PathBuf> {
     use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 
+    const MAX_DIRECTORIES: u32 = 1000;
+
     let user = rustix::process::geteuid().as_raw();
-    let dir = parent.join(format!("evalmesh-preload-{user}"));
-    fs::DirBuilder::new().recursive(true).mode(0o755).create(&dir)?;
-    let found = fs::symlink_metadata(&dir)?;
-    if !found.is_dir() || found.uid() != user || found.mode() & 0o022 != 0 {
-        return Err(io::Error::other(format!("other users can change {}", dir.display())));
+    // In a user namespace, several users have the same number.
+    for attempt in 0..MAX_DIRECTORIES {
+        let dir = parent.join(format!("evalmesh-preload-{user}-{attempt}"));
+        match fs::DirBuilder::new().recursive(true).mode(0o755).create(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
+            made => made?,
+        }
+        let found = fs::symlink_metadata(&dir)?;
+        if found.is_dir() && found.uid() == user && found.mode() & 0o022 == 0 {
+            // Whatever the umask is.
+            fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
+            return Ok(dir);
+        }
     }
-    // Whatever the umask is.
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
-    Ok(dir)
+    Err(io::Error::other(format!("other users have taken its names in {}", parent.display())))
 }
 
 /// Here each user has a temporary directory of their own.
@@ -67,4 +75,21 @@ fn own_directory(parent: &Path) -> io::Result<PathBuf> {
     let dir = parent.join("evalmesh-preload");
     fs::create_dir_all(&dir)?;
     Ok(dir)
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_that_others_can_change_is_passed_over() {
+        let parent = tempfile::tempdir().unwrap();
+        let first = own_directory(parent.path()).unwrap();
+        fs::set_permissions(&first, fs::Permissions::from_mode(0o777)).unwrap();
+        let second = own_directory(parent.path()).unwrap();
+        assert_ne!(second, first);
+        assert_eq!(own_directory(parent.path()).unwrap(), second);
+    }
 }
