@@ -185,7 +185,7 @@ impl SignalWatch {
             sink.on_untracked(Untracked::InterruptedCall);
         }
         let Some(state) = self.tracer.as_ref().map(Tracer::state) else { return };
-        if state.has_cut_write {
+        if state.has_changed_call {
             sink.on_untracked(Untracked::InterruptedCall);
         }
         // The kernel has its own reasons for other fatal signals.

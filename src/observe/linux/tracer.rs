@@ -70,8 +70,9 @@ pub(super) struct State {
     pub(super) senders: BTreeSet<u32>,
     /// The signals that have ended children of traced processes.
     pub(super) fatal_signals: Signals,
-    /// Whether an ignored signal, which wakes only a traced thread, has cut a write short.
-    pub(super) has_cut_write: bool,
+    /// Whether an ignored signal, which wakes only a traced thread, has shortened or prolonged a
+    /// call.
+    pub(super) has_changed_call: bool,
 }
 
 #[derive(Default)]
@@ -265,8 +266,10 @@ impl State {
         let tracee = self.tracees.entry(thread).or_default();
         let call = if signal == 0 { None } else { ptrace::stopped_call(thread) };
         // Other signals, such as `SIGPIPE`, come with a reason of their own for a short write.
-        self.has_cut_write |= matches!(signal, libc::SIGCHLD | libc::SIGWINCH | libc::SIGURG)
-            && call.as_ref().is_some_and(|call| blocking::is_partial_write(thread, call))
+        self.has_changed_call |= matches!(signal, libc::SIGCHLD | libc::SIGWINCH | libc::SIGURG)
+            && call.as_ref().is_some_and(|call| {
+                blocking::is_cut_short(thread, call) || blocking::loses_timeout(call)
+            })
             && !is_handled(thread, signal);
         if let Some(call) = call
             && let Some(result) = tracee.mended_result(thread, signal, &call, filter)

@@ -63,6 +63,27 @@ os.close(writer)
 os.wait()
 """
 
+# The child sends signals while the parent waits in a call, and then lets that call end.
+GETS_SIGCHLD_ON_A_SOCKET = """import os, signal, socket, struct, sys, time
+ours, theirs = socket.socketpair()
+theirs.send(b"a")
+if sys.argv[1] == "ours.recv(1)":
+    ours.recv(1)
+    ours.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 100, 0))
+if os.fork() == 0:
+    ours.close()
+    for _ in range(20):
+        time.sleep(0.02)
+        os.kill(os.getppid(), signal.SIGCHLD)
+    theirs.send(b"b")
+    while theirs.recv(1 << 16):
+        pass
+    os._exit(0)
+eval(sys.argv[1])
+ours.shutdown(socket.SHUT_WR)
+os.wait()
+"""
+
 
 class Processes(Case):
     @needs("cargo", "cargo-nextest")
@@ -297,3 +318,12 @@ class Processes(Case):
             self.assertEqual(self.passes(command).stdout, f"{typed}\n")
         path = f"tools:{self.env['PATH']}"
         self.assertEqual(self.passes("show", PATH=path).stdout, "tools/show\n")
+
+    @needs("x86-64")
+    def test_other_calls_that_sigchld_has_changed_are_reported(self):
+        self.checkout({"job.py": GETS_SIGCHLD_ON_A_SOCKET})
+        for call in ["ours.send(bytes(4_000_000))", 'ours.sendmsg([b"a", bytes(4_000_000)])',
+                     "ours.recv(2, socket.MSG_WAITALL)", "ours.recv(1)"]:
+            with self.subTest(call):
+                done = self.passes(f"{sys.executable} -I -S job.py '{call}'")
+                self.assertIn("a signal interrupted one of its calls", done.stderr)
