@@ -172,7 +172,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     {
         return ended;
     }
-    let question = parse_question(argv)?;
+    // A directory that has been removed is in no project.
+    let question = if must_not_run || current_dir().is_ok() { parse_question(argv)? } else { None };
     if is_nested {
         commands::nested::mark_plain(question.as_ref());
     }
@@ -197,8 +198,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         }
         Err(why) => return uncached(why, false),
     };
-    if commands::limits_file_sizes() && !must_not_run {
-        return uncached(Unobserved::FileSizeLimit, false);
+    if let Some(limit) = commands::tight_limit().filter(|_| !must_not_run) {
+        return uncached(Unobserved::Limit(limit), false);
     }
     question.timeout = timeout;
     question.is_fresh = invocation.policy == Policy::WriteOnly;
@@ -292,7 +293,7 @@ fn cacheable(
     has_own_terms: bool,
 ) -> Result<Question, Unobserved> {
     match question {
-        None => Err(Unobserved::NotText),
+        None => Err(current_dir().map_or_else(Unobserved::from, |_| Unobserved::NotText)),
         Some(_) if is_nested && has_own_terms => Err(Unobserved::OwnTerms),
         Some(_) if is_nested && !observe::has_room_for_stand_in() => Err(Unobserved::TightLimits),
         Some(_) if is_nested => Err(Unobserved::NoPart),
@@ -456,8 +457,8 @@ fn try_to_observe_build(
     if let Some(obstacle) = observe::obstacle() {
         return Err(Unobserved::Obstacle(obstacle));
     }
-    if commands::limits_file_sizes() {
-        return Err(Unobserved::FileSizeLimit);
+    if let Some(limit) = commands::tight_limit() {
+        return Err(Unobserved::Limit(limit));
     }
     let data_dir = node.data.resolve()?;
     let outcome = runtime()?.block_on(async {

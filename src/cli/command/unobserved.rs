@@ -17,8 +17,8 @@ pub(super) enum Unobserved {
     TightLimits,
     #[error("it is within another run, and has --timeout or --local")]
     OwnTerms,
-    #[error("`ulimit -f` leaves evalmesh no room for its own files")]
-    FileSizeLimit,
+    #[error("`{0}` leaves evalmesh no room for its own files")]
+    Limit(&'static str),
     #[error("it cannot be observed here: {0}")]
     Obstacle(Obstacle),
     /// There is no runtime or no node, or the directory or the settings cannot be read.

@@ -14,9 +14,19 @@ const MAX_DEPTH: usize = 8;
 
 /// The argument that is such an alias in a file of `settings`.
 pub(crate) fn hiding_rules(profile: &Profile, settings: &str, args: &[String]) -> Option<String> {
+    find(profile, &table_in(profile, settings)?, args)
+}
+
+/// The arguments with the aliases of these `settings` replaced, if they name any.
+pub(crate) fn expanded(profile: &Profile, settings: &str, args: &[String]) -> Option<Vec<String>> {
+    let aliases = table_in(profile, settings)?;
+    let words: Vec<_> = args.iter().flat_map(|arg| expand(&aliases, arg, MAX_DEPTH)).collect();
+    (words != args).then_some(words)
+}
+
+fn table_in(profile: &Profile, settings: &str) -> Option<Table> {
     let name = profile.build.as_ref()?.alias_table.as_ref()?;
-    let settings: Table = settings.parse().ok()?;
-    find(profile, settings.get(name)?.as_table()?, args)
+    settings.parse::<Table>().ok()?.get(name)?.as_table().cloned()
 }
 
 /// The argument that is such an alias in a variable, as `t` is with `CARGO_ALIAS_T`.

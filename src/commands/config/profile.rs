@@ -148,7 +148,7 @@ pub(crate) struct Cache {
     pub(crate) validated: Vec<String>,
     /// Names of files that tell later runs how the last one ended.
     pub(crate) last_run: Vec<String>,
-    /// Names of files that a check writes there for its caller.
+    /// Names or paths of files that a check writes there for its caller.
     pub(crate) reports: Vec<String>,
     /// Patterns of command lines, variables and texts that may turn warnings into errors.
     pub(crate) strict_with: Vec<String>,
@@ -206,6 +206,8 @@ pub(crate) struct Build {
     /// Programs that have `overwrites_outputs` when a job runs them. A name may be followed by an
     /// argument that the program must have.
     pub(crate) helpers: Vec<String>,
+    /// Arguments with which those act on what they find.
+    pub(crate) helpers_unless: Vec<String>,
     /// Names of the files that describe the build. Variables that they name affect what is built.
     pub(crate) scripts: Vec<String>,
     /// Whether those have the comments of a makefile.
@@ -307,7 +309,9 @@ impl<'a> Profiles<'a> {
 
     pub(crate) fn is_report(self, path: &Path) -> bool {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-        self.iter().flat_map(|it| &it.caches).any(|cache| any_matches(&cache.reports, name))
+        let path = path.as_os_str().as_encoded_bytes();
+        let mut patterns = self.iter().flat_map(|it| &it.caches).map(|cache| &cache.reports);
+        patterns.any(|reports| any_matches(reports, name) || any_matches(reports, path))
     }
 
     pub(crate) fn is_lock_file(self, name: &OsStr) -> bool {

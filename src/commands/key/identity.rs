@@ -70,9 +70,15 @@ impl Identity {
     }
 }
 
-/// Whether `ulimit -f` would end this process as it records or restores an answer.
-pub(crate) fn limits_file_sizes() -> bool {
-    getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < MIN_FILE_BYTES)
+/// The limit that would keep this process from observing, recording or restoring an answer.
+pub(crate) fn tight_limit() -> Option<&'static str> {
+    const MIN_OPEN_FILES: u64 = 48;
+    let is_below = |resource, needed| getrlimit(resource).current.is_some_and(|it| it < needed);
+    if is_below(Resource::Fsize, MIN_FILE_BYTES) {
+        Some("ulimit -f")
+    } else {
+        is_below(Resource::Nofile, MIN_OPEN_FILES).then_some("ulimit -n")
+    }
 }
 
 /// Whether a new file or program gets this mode.

@@ -105,10 +105,7 @@ pub(crate) fn find(
                 && question.cwd.starts_with(&dirs.workspace) => {}
         _ => {
             names.add_variables(&observed.served_code);
-            for list in observed.variable_lists.iter().flat_map(fs::read) {
-                names.add_variables(&list);
-                names.variables.extend(variables::has_word(&list, "PATH").then(|| "PATH".into()));
-            }
+            names.add_variables_of_tools(&observed.variable_lists);
             found.extend(names.add_read_files(observed, &printed_locations));
             found.extend(named_outside(&observed.read_outside, dirs));
             if question.part.is_some() {
@@ -288,6 +285,22 @@ impl<'a> Names<'a> {
             found.extend(self.add_own_file(path, text));
         }
         found
+    }
+
+    /// Adds the variables that tools have noted in these files, and those that make or a shell
+    /// would expand within the value of another one.
+    fn add_variables_of_tools(&mut self, lists: &[PathBuf]) {
+        for list in lists.iter().flat_map(fs::read) {
+            self.add_variables(&list);
+            self.variables.extend(variables::has_word(&list, "PATH").then(|| "PATH".into()));
+        }
+        let profiles = self.question.project.profiles();
+        for (name, value) in &self.question.env {
+            let value = value.as_encoded_bytes();
+            if value.contains(&b'$') && !profiles.is_ambient(&name.to_string_lossy()) {
+                self.add_variables(value);
+            }
+        }
     }
 
     /// Searches the texts outside the project. A whole would have found the variables that it gives

@@ -74,6 +74,10 @@ impl Watcher<'_> {
             // removed again, its `Existence` input is dropped when the command ends. Otherwise the
             // inputs would differ in every run.
             Change::CreateNew => self.track_if_ordinary(&resolved, Exposure::Existence),
+            // The tool provides it, as it does in a later run by finding it there.
+            Change::CreateDir if self.is_owner() && self.kind(&resolved).is_built() => {
+                self.note_look(&resolved, Exposure::Existence);
+            }
             // A directory or hard link often serves as a lock. `Metadata` keeps it an input even if
             // it is removed again.
             Change::CreateDir => self.track_if_ordinary(&resolved, Exposure::Metadata),

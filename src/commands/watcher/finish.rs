@@ -30,7 +30,6 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-pub(super) use self::accessed::is_random;
 pub(in crate::commands) use self::written::Changed;
 use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
 use crate::commands::config::profile::Contents;
@@ -288,6 +287,7 @@ impl Watcher<'_> {
         let is_named = |path: &PathBuf| {
             let text = path.to_string_lossy();
             self.question.argv.iter().any(|arg| arg.contains(&*text))
+                || places.contains(path) && path.is_file()
                 || self.rules.kind(path) == PathKind::Temporary
                     && !self.rules.is_download(path)
                     && !self.rules.is_disposable(path)

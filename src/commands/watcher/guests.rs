@@ -8,10 +8,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::finish::is_random;
 use super::processes::Use;
 use super::versions::{Version, stamp_of};
-use super::{Exposure, FastSet, Watcher, exists, fingerprint};
+use super::{Exposure, FastSet, Watcher, fingerprint};
 use crate::commands::config::part::PartKind;
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::reasons::unrecordable::Unrecordable;
@@ -142,17 +141,13 @@ impl Watcher<'_> {
     /// The inputs for what guests have found.
     pub(super) fn inputs_of_guests(&self) -> Result<Inputs, Unrecordable> {
         let (dirs, mut inputs) = (&self.question.dirs, Inputs::new());
-        // Such a name is another one in each run.
-        let is_scratch = |path: &Path| {
-            path.ancestors().any(|it| self.is_own_work(it) && is_random(it) && !exists(it))
-        };
         for (path, found) in &self.guests.found {
             let (at, existed) = (|kind| Input::at(kind, path, dirs), found.kind != Kind::Existence);
             let is_changed = self.is_own_work(path);
             if !is_changed && !found.version.is_same(Version::of_entry(&self.stat.of(path))) {
                 return Err(Unrecordable::ChangedDuringRun(path.clone()));
             }
-            if self.built_caches.is_dir_of_job(path) || !existed && is_scratch(path) {
+            if self.built_caches.is_dir_of_job(path) {
                 continue;
             }
             inputs.extend((is_changed && existed).then(|| at(Kind::Stamp).now(dirs)));
@@ -169,7 +164,7 @@ impl Watcher<'_> {
                     return Err(Unrecordable::ChangedDuringRun(dir.clone()));
                 }
                 inputs.insert(Input::at(Kind::Listing, dir, dirs), fingerprint);
-            } else if !is_scratch(dir) {
+            } else {
                 // Next time it may be there already, with more entries.
                 inputs.insert(Input::at(Kind::Existence, dir, dirs), state::absent());
             }

@@ -94,6 +94,9 @@ pub(super) struct Tool<'a> {
 impl Tool<'_> {
     /// Whether a program with this name and these arguments is one of its `helpers`.
     fn is_helper(&self, name: &[u8], args: &[String]) -> bool {
+        if args.iter().any(|arg| any_matches(&self.build.helpers_unless, arg)) {
+            return false;
+        }
         let helpers = &self.build.helpers;
         any_matches(helpers, name)
             || args.iter().any(|arg| any_matches(helpers, [name, arg.as_bytes()].join(&b' ')))
@@ -208,6 +211,15 @@ impl<'a> Processes<'a> {
     /// The build tool that the current process is.
     pub(super) fn tool(&self) -> Option<&Tool<'a>> {
         self.units[self.unit()].tool.as_ref()
+    }
+
+    /// Notes the variables that this tool sets for its jobs because of an alias in its `settings`.
+    pub(super) fn add_options_of_aliases(&mut self, settings: &str) {
+        if let Some(tool) = &mut self.units[self.current.1].tool
+            && let Some(args) = aliases::expanded(tool.profile, settings, &tool.args)
+        {
+            tool.env = Arc::new((*tool.env).clone().with_options(&tool.build.job_variables, &args));
+        }
     }
 
     /// A unit and its ancestors, innermost first.

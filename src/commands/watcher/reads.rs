@@ -104,6 +104,7 @@ impl Watcher<'_> {
             if let Some(alias) = alias {
                 self.processes.always_runs.get_or_insert_with(|| format!("the alias {alias}"));
             }
+            self.processes.add_options_of_aliases(&settings);
         }
         // The file is chosen by this variable.
         if !self.is_in_check() && path.ancestors().nth(2).is_some_and(|it| it.ends_with("terminfo"))

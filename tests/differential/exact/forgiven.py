@@ -89,3 +89,31 @@ class Forgiven(Case):
         self.passes("ctest")
         self.write({data: "bad"})
         self.assert_fails_as_bare("ctest")
+
+    @needs("make")
+    def test_a_recipe_keeps_a_backup(self):
+        self.checkout({"Makefile": "all:\n\tcp -b title copy\n"})
+        for _ in range(2):
+            self.passes("make")
+        self.assertEqual(self.read("copy~"), self.read("title"))
+
+    @needs("ctest", "cargo", "cargo-nextest")
+    def test_a_report_lies_among_the_runners_own_files(self):
+        self.checkout(crate({
+            "src/lib.rs": "#[test] fn probe() {}\n",
+            ".config/nextest.toml": 'profile.default.junit.path = "report"\n',
+            "CTestTestfile.cmake": "add_test(probe true)\n",
+            "Testing/Temporary/CTestCostData.txt": "",
+        }))
+        log = "Testing/Temporary/CTestOutput.txt"
+        for command, report in [("cargo nextest run", "target/nextest/default/report"),
+                                (f"ctest -O {log}", log)]:
+            for _ in range(2):
+                self.passes(command)
+                self.prepare(f"rm {report}")
+
+    @needs("make")
+    def test_the_value_of_a_variable_names_an_ambient_one(self):
+        self.checkout({"Makefile": "all:\n\t@test $(FLAGS) = 1\n"})
+        self.passes("make", FLAGS="$(BUILD_ID)", BUILD_ID="1")
+        self.assert_fails_as_bare("make", FLAGS="$(BUILD_ID)", BUILD_ID="2")

@@ -22,7 +22,7 @@ class Guests(Case):
             ("directory", "mkdir debug/logs", "echo > debug/logs/a", "rm -r debug/logs"),
             ("default", "true", "cd debug; [ -e a ] || echo x > a; grep x a", "echo > debug/a"),
             ("listed", "true", 'mkdir -p new; test -z "$(ls new)"', "echo > new/a"),
-            ("lock", "true", "mkdir lock; rmdir lock", "mkdir lock"),
+            ("lock", "true", "mkdir sha256; rmdir sha256", "mkdir sha256"),
             ("deep", "mkdir -p debug/examples/a", "cd debug/examples/a", "rm -r debug"),
             ("type", "mkdir a", "test -d a", "rmdir a; touch a"),
             ("validated", "cp -r ../one nextest", "grep good nextest/file", "echo > nextest/file"),
@@ -126,3 +126,10 @@ class Guests(Case):
         self.passes("make check")
         self.passes("cargo build -F x")
         self.assert_fails_as_bare("make check")
+
+    @needs("cargo")
+    def test_rustdoc_is_at_home_in_a_clean_build(self):
+        self.checkout(crate({"src/lib.rs": "//! ```\n//! assert!(true);\n//! ```\n"}))
+        for command in ["cargo test --doc", "cargo doc"]:
+            self.passes(command)
+            self.assertTrue(self.passes(command).is_replayed, command)

@@ -195,7 +195,10 @@ std::env::var("BUILD_ID").unwrap(); }"""
     @needs("cargo")
     def test_a_build_script_has_seen_another_number_of_jobs(self):
         self.checkout(crate_with_script('assert_eq!(std::env::var("NUM_JOBS").unwrap(), "2");'))
-        self.passes("cargo check -j2")
-        self.passes("cargo check -j1")
-        self.prepare("cargo clean")
-        self.assert_fails_as_bare("cargo check -j1")
+        self.write({".cargo/config.toml": 'build.jobs = 1\nalias.two = "check -j2"\n'})
+        for build in ["cargo check -qj2", "cargo two"]:
+            self.env["LC_EXACT_CASE"] += build
+            self.passes(build)
+            self.passes("cargo check")
+            self.prepare("cargo clean")
+            self.assert_fails_as_bare("cargo check")

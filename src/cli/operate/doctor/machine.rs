@@ -74,9 +74,10 @@ pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
             }
         };
         findings.fault("observation", what, remedy);
-    } else if crate::commands::limits_file_sizes() {
-        let what =
-            "commands are not cached, because `ulimit -f` leaves no room for evalmesh's files";
+    } else if let Some(limit) = crate::commands::tight_limit() {
+        let what = format!(
+            "commands are not cached, because `{limit}` leaves no room for evalmesh's files"
+        );
         findings.warn("observation", what, "raise that limit");
     } else {
         check_parts(findings);

@@ -170,7 +170,7 @@ impl Watcher<'_> {
 }
 
 /// Whether a file's name seems to have a time, a process id or random letters in it.
-pub(in crate::commands::watcher) fn is_random(path: &Path) -> bool {
+fn is_random(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
     let count = |is_of_class: fn(&u8) -> bool| name.iter().filter(|it| is_of_class(it)).count();
     count(u8::is_ascii_digit) >= 3
