@@ -136,7 +136,7 @@ fn project_files(workspace: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// The variables that a file reads without giving them a value itself.
+/// The variables that a file reads before it gives them a value itself.
 fn variables_of(path: &Path) -> BTreeSet<String> {
     let is_document = path.extension().is_some_and(|it| DOCUMENTS.iter().any(|other| it == *other))
         && !path.ends_with("CMakeLists.txt");
@@ -145,14 +145,46 @@ fn variables_of(path: &Path) -> BTreeSet<String> {
     let bytes =
         if is_small && !is_document { fs::read(path).unwrap_or_default() } else { Vec::new() };
     let text = String::from_utf8_lossy(if bytes.contains(&0) { &[] } else { &bytes });
-    // `NAME=${NAME:-x}` and `NAME ?= x` do read the variable.
-    let assigned = text.lines().filter_map(|line| {
-        let (name, value) = line.split_once('=')?;
-        let name = name.trim_end_matches([' ', '\t', ':']).trim_start();
-        (!value.contains(name)).then_some(name)
-    });
-    let tested: BTreeSet<_> = text.lines().filter_map(variables::tested_in).collect();
-    let assigned: BTreeSet<_> = assigned.filter(|name| !tested.contains(name)).collect();
-    let read = text.lines().flat_map(variables::read_in);
-    read.filter(|name| !assigned.contains(name)).map(str::to_owned).collect()
+    variables_in(&text)
+}
+
+fn variables_in(text: &str) -> BTreeSet<String> {
+    let (mut found, mut assigned) = (BTreeSet::new(), BTreeSet::new());
+    let is_name = |word: &&str| {
+        !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+    };
+    for line in text.lines().map(str::trim) {
+        let read = variables::read_in(line).filter(|name| !assigned.contains(name));
+        let defaulted = line.split_once("?=").map(|(name, _)| name.trim_end());
+        // A nested run would withhold it from its own command.
+        let exported = line.strip_prefix("export ").filter(|name| assigned.contains(name));
+        let named = [variables::tested_in(line), defaulted, exported].into_iter().flatten();
+        found.extend(read.chain(named.filter(is_name)).map(str::to_owned));
+        let package = line.strip_prefix("find_package(").and_then(|it| it.split([' ', ')']).next());
+        if let Some(package) = package.filter(is_name) {
+            found.extend(["DIR", "ROOT"].map(|suffix| format!("{package}_{suffix}")));
+        }
+        let target = line.split_once('=').map(|(name, _)| name.trim_end_matches([' ', '\t', ':']));
+        assigned.extend(target);
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variable_counts_unless_the_file_has_set_it_for_itself() {
+        for (text, expected) in [
+            ("MODE = a\necho $(MODE)", ""),
+            ("MODE=${MODE:-a}", "MODE"),
+            ("ifeq ($(MODE),)\nMODE = a\nendif", "MODE"),
+            ("MODE=a\nexport MODE", "MODE"),
+            ("prefix ?= /usr", "prefix"),
+            ("find_package(Foo QUIET)", "Foo_DIR Foo_ROOT"),
+        ] {
+            assert_eq!(Vec::from_iter(variables_in(text)).join(" "), expected, "{text}");
+        }
+    }
 }

@@ -41,7 +41,14 @@ pub(super) fn run_nested(
         may_read_own_output: may_read_own_output(argv),
         data_dir: node.data.data.clone(),
     };
-    run(&program, argv, &withheld, terms)
+    let ended = run(&program, argv, &withheld, terms)?;
+    // The outer run cannot warn of a variable that its command has set.
+    if !withheld.is_empty()
+        && let Ok(Some(question)) = super::parse_question(argv)
+    {
+        super::note_withheld(&question.unlisted_among(&question.all_tool_variables()));
+    }
+    Some(ended)
 }
 
 /// Whether output goes to a file that an argument names, or to one below such a directory. `grep`

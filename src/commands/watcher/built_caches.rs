@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use super::processes::Use;
 use super::{Exposure, Watcher, exists};
 use crate::commands::config::patterns::any_matches;
-use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::memo::state;
 
@@ -18,6 +18,8 @@ use crate::memo::state;
 pub(super) struct BuiltCaches {
     locked_dirs: BTreeSet<PathBuf>,
     paths: BTreeMap<PathBuf, Looks>,
+    /// The files of earlier builds that the tool has found outside its known caches.
+    untracked: BTreeSet<PathBuf>,
 }
 
 /// The accesses to one path.
@@ -72,7 +74,7 @@ impl BuiltCaches {
 impl Watcher<'_> {
     /// Sources become inputs through the origins of what was built from them, and only files in a
     /// known cache have origins. So an edit would go unnoticed if a tool found its work elsewhere.
-    pub(super) fn reject_untracked_build(&mut self, path: &Path, resolved: &Path) {
+    pub(super) fn note_untracked_build(&mut self, path: &Path, resolved: &Path) {
         let Some(build) = self.processes.tool().map(|tool| tool.build) else { return };
         let name = path.as_os_str().as_encoded_bytes();
         if self.is_owner()
@@ -81,8 +83,14 @@ impl Watcher<'_> {
             && self.stat.is_file(resolved)
             && !self.is_own_change(resolved)
         {
-            self.mark_unrecordable(Unrecordable::UntrackedBuild(resolved.to_owned()));
+            self.built_caches.untracked.insert(resolved.to_owned());
         }
+    }
+
+    /// Fails if the tool has kept such a file. `cargo clean` examines them only to remove them.
+    pub(super) fn reject_untracked_build(&self) -> Result<(), Unrecordable> {
+        let kept = self.built_caches.untracked.iter().find(|path| !self.is_own_change(path));
+        kept.map_or(Ok(()), |path| Err(Unrecordable::UntrackedBuild(path.clone())))
     }
 
     /// Notes an access to a path in the cache of a build tool.
@@ -173,7 +181,18 @@ impl Watcher<'_> {
 
     pub(super) fn expected_in_caches(&self) -> Inputs {
         let (dirs, caches, mut inputs) = (&self.question.dirs, &self.built_caches, Inputs::new());
+        let may_only_clean = !self.question.is_check && !self.builds_outside_checks;
         for (path, looks) in &caches.paths {
+            // `cargo clean` says how much it has found.
+            if let Some(removed) = self.changed.get(path).filter(|_| may_only_clean)
+                && !input::is_absent(removed.before)
+                && !exists(path)
+            {
+                inputs.insert(
+                    Input::at(Kind::Existence, path, dirs),
+                    input::existence(removed.before),
+                );
+            }
             let only_by_others = looks.by_other && !looks.by_tool;
             let is_locked = caches.is_locked(path);
             let counts = if caches.locked_dirs.is_empty() {

@@ -146,10 +146,7 @@ impl Watcher<'_> {
     /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.
     pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
         let dirs = &self.question.dirs;
-        if let Some(path) = self.replaced_derived_file() {
-            return Err(Unrecordable::ChangedDuringRun(path.to_owned()));
-        }
-        self.check_index()?;
+        self.check_trusted_files()?;
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = (self.accessed_inputs()?, self.listing_inputs()?);
         inputs.extend(listings.values().cloned());
@@ -218,6 +215,15 @@ impl Watcher<'_> {
             always_runs: self.processes.always_runs.take().or(hidden.clock_word),
             parts: Vec::new(),
         })
+    }
+
+    /// Checks the files that are no inputs themselves, but that others stand for.
+    fn check_trusted_files(&self) -> Result<(), Unrecordable> {
+        if let Some(path) = self.replaced_derived_file() {
+            return Err(Unrecordable::ChangedDuringRun(path.to_owned()));
+        }
+        self.check_index()?;
+        self.reject_untracked_build()
     }
 
     fn logs(&self, written: &[PathBuf]) -> Vec<PathBuf> {

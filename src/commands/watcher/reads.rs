@@ -62,7 +62,7 @@ impl Watcher<'_> {
         let follows_last_symlink =
             !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
         let resolved = self.resolve(path, follows_last_symlink)?;
-        self.reject_untracked_build(path, &resolved);
+        self.note_untracked_build(path, &resolved);
         self.note_start_of_node(&resolved, access);
         // Tracking a scan of `.git` would invalidate the answer at every commit.
         if self.is_source_search(&resolved, access) || self.is_index_refresh(&resolved) {

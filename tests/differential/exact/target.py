@@ -202,3 +202,12 @@ std::env::var("BUILD_ID").unwrap(); }"""
             self.passes("cargo check")
             self.prepare("cargo clean")
             self.assert_fails_as_bare("cargo check")
+
+    @needs("cargo")
+    def test_a_script_cleans_before_it_builds(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        self.prepare("cargo check")
+        self.passes("sh -c 'cargo clean; cargo check'")
+        self.assert_is_shared("cargo check")
+        self.passes("cargo clean")
+        self.assertIn("Removed 0 files", self.passes("cargo clean").stderr)

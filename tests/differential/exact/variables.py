@@ -206,3 +206,8 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
         for number in ["41", "42"]:
             self.prepare("rm -f liba.rlib a.dep")
             self.assertIn(f"BUILD_ID={number}", self.passes("./job", BUILD_ID=number).stdout)
+
+    def test_a_nested_run_warns_of_what_it_withholds(self):
+        self.checkout({"evalmesh.toml": 'variables = ["PATH", "HOME", "RUN"]\n',
+                       "job": sh("CPATH=include $RUN cat title")})
+        self.assertIn("CPATH", self.passes("./job").stderr)
