@@ -140,7 +140,8 @@ fn effect(dir: &Path, tool: &str) -> Result<&'static str, String> {
     }
 }
 
-/// Writes the file that defines a shell function for each shim. An alias of the user's stays.
+/// Writes the file that defines a shell function for each shim. The user's own alias or function
+/// stays, since it may add arguments.
 fn write_functions(dir: &Path) -> io::Result<()> {
     let mut tools = list(dir)?;
     tools.retain(|tool| can_be_function(tool));
@@ -148,7 +149,9 @@ fn write_functions(dir: &Path) -> io::Result<()> {
     let define = |tool: &String| {
         let shim = format!("\"${DIR_VAR}/{tool}\"");
         let body = format!(r#"if [ -x {shim} ]; then {shim} "$@"; else command {tool} "$@"; fi"#);
-        format!("alias {tool} >/dev/null 2>&1 || eval '{tool}() {{ {body}; }}'\n")
+        // For a function, `command -v` prints the bare name.
+        let is_function = format!(r#"[ "$(command -v {tool})" = {tool} ]"#);
+        format!("alias {tool} >/dev/null 2>&1 || {is_function} || eval '{tool}() {{ {body}; }}'\n")
     };
     let head = format!("export {DIR_VAR}='{quoted}' {FUNCTIONS_VAR}='{}'\n", tools.join(" "));
     let text: String = [head].into_iter().chain(tools.iter().map(define)).collect();
