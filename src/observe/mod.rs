@@ -425,6 +425,11 @@ pub(crate) fn ignored_signals() -> u32 {
     system::ignored_signals()
 }
 
+/// The flags of personality(2), which `setarch` sets and commands inherit. Usually 0.
+pub(crate) fn personality() -> u32 {
+    system::personality()
+}
+
 /// Whether something is mounted at a path, so that it cannot be replaced.
 pub(crate) fn is_mount_point(path: &Path) -> bool {
     system::is_mount_point(path)

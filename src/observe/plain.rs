@@ -81,6 +81,11 @@ pub(super) fn ignored_signals() -> u32 {
     0
 }
 
+/// Only Linux has one.
+pub(super) fn personality() -> u32 {
+    0
+}
+
 /// Always `false`: single files are not mounted on these systems.
 pub(super) fn is_mount_point(_: &Path) -> bool {
     false

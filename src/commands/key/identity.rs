@@ -27,8 +27,8 @@ pub(crate) struct Identity {
     umask: u32,
     /// See [`observe::ignored_signals`].
     ignored_signals: u32,
-    /// Whether `uname` names another architecture, as under `linux32`.
-    has_personality: bool,
+    /// It changes what `uname` says, and the layout of memory, on which sanitizers depend.
+    personality: u32,
     /// The soft values of [`LIMITS`].
     limits: [u64; LIMITS.len()],
     /// Their hard values, up to which a program can raise them.
@@ -39,11 +39,10 @@ impl Identity {
     pub(crate) fn current() -> Self {
         let limit = |(resource, _, most)| getrlimit(resource).current.unwrap_or(most).min(most);
         let hard = |(resource, _, most)| getrlimit(resource).maximum.unwrap_or(most).min(most);
-        let machine = rustix::system::uname().machine().to_bytes().to_owned();
         Self {
             umask: umask(),
             ignored_signals: observe::ignored_signals(),
-            has_personality: machine != std::env::consts::ARCH.as_bytes(),
+            personality: observe::personality(),
             limits: LIMITS.map(limit),
             hard_limits: LIMITS.map(hard),
         }
@@ -58,8 +57,8 @@ impl Identity {
                 variables.add_setting(&format!("ignoring {name}"), &[]);
             }
         }
-        if self.has_personality {
-            variables.add_setting("another architecture's name", &[]);
+        if self.personality != 0 {
+            variables.add_setting("the options of setarch", &self.personality.to_le_bytes());
         }
         let values = self.limits.into_iter().zip(self.hard_limits);
         for ((_, name, most), (soft, hard)) in LIMITS.into_iter().zip(values) {

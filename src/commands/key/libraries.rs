@@ -4,8 +4,11 @@
 //! command loaded or looked for are inputs.
 
 use std::fs;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use memchr::memmem;
+
+use crate::memo::contents::Stamp;
 
 pub(crate) const INDEX: &str = "/etc/ld.so.cache";
 /// The name of such an input is this and the name of a library, or [`ALL`].
@@ -19,11 +22,26 @@ const ENTRY_BYTES: usize = 24;
 
 /// What the index says about a library. All of the index if it cannot be parsed.
 pub(crate) fn entries(library: &str) -> Vec<u8> {
-    let index = fs::read(INDEX).unwrap_or_default();
+    let index = read_index();
     if library == ALL {
-        return index;
+        return index.to_vec();
     }
-    entries_in(&index, library.as_bytes()).unwrap_or(index)
+    entries_in(&index, library.as_bytes()).unwrap_or_else(|| index.to_vec())
+}
+
+/// Each part asks for dozens of libraries, so the index is read again only if it may have changed.
+fn read_index() -> Arc<Vec<u8>> {
+    static LAST: Mutex<Option<(Stamp, Arc<Vec<u8>>)>> = Mutex::new(None);
+
+    // The stamp comes first, so that a change during the read shows next time.
+    let stamp = fs::metadata(INDEX).ok().and_then(|it| Stamp::of(&it)).filter(|it| it.is_settled());
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, index)) = last.as_ref().filter(|(known, _)| Some(*known) == stamp) {
+        return Arc::clone(index);
+    }
+    let Ok(index) = fs::read(INDEX).map(Arc::new) else { return Arc::default() };
+    *last = stamp.map(|stamp| (stamp, Arc::clone(&index)));
+    index
 }
 
 /// The flags, hardware capabilities and paths for a name, in the order in which they are tried.

@@ -279,7 +279,8 @@ impl<'a, 'w> Parts<'a, 'w> {
     /// Takes the result of a lookup. `None` if the node has failed.
     fn settle(&mut self, pending: Pending) -> Option<Settled> {
         let Pending { lookup, changes_before, found } = pending;
-        let miss = match found.blocking_recv().ok()? {
+        let miss = match found.blocking_recv().unwrap_or_else(|_| Err(Unrecordable::silent_node()))
+        {
             Ok(Found::Hit(hit)) => {
                 return Some(Settled::Hit(Box::new(Candidate {
                     lookup,

@@ -247,6 +247,18 @@ class Processes(Case):
     def test_the_personality_changes_the_name_of_the_machine(self):
         self.check_inherited_state("uname -m", "", "linux32")
 
+    @needs("setarch")
+    def test_the_personality_turns_random_addresses_off(self):
+        self.check_inherited_state("cat /proc/self/personality", "", "setarch -R")
+
+    @needs("make")
+    def test_a_shim_leaves_the_function_of_the_user(self):
+        self.checkout({"Makefile": "all:\n\t@echo made $(MODE)\n"})
+        self.prepare('"$EVALMESH" wrap --data ../data make cargo')
+        line = 'make() { command make MODE=own; }; . ../data/bin/.functions.sh; make; type cargo'
+        for shell in ["sh", "bash"]:
+            self.assertRegex(self.prepare(f"{shell} -c '{line}'"), "made own\ncargo is .*function")
+
     @needs("root", "unshare")
     def test_a_setting_in_proc_sys_is_changed(self):
         # Each UTS namespace has its own value of this setting.

@@ -21,6 +21,12 @@ pub(in crate::observe) fn ignored_signals() -> u32 {
     IGNORED_SIGNALS.load(Ordering::Relaxed)
 }
 
+pub(in crate::observe) fn personality() -> u32 {
+    const ONLY_ASK: libc::c_ulong = 0xffff_ffff;
+    // SAFETY: no memory is passed, and this value changes nothing.
+    u32::try_from(unsafe { libc::personality(ONLY_ASK) }).unwrap_or_default()
+}
+
 pub(in crate::observe) fn leads_process_group() -> bool {
     // SAFETY: neither call has arguments or fails. The group is 0 if its leader is outside of our
     // PID namespace, which rustix does not allow for.
