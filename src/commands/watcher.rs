@@ -137,6 +137,8 @@ pub(super) struct Watcher<'a> {
     changed_below: FastSet<PathBuf>,
     /// The missing paths that it has tried to remove.
     cleared: FastSet<PathBuf>,
+    /// The unchanged paths that a helper such as `cp` has examined, with the first such process.
+    helper_looks: FastMap<PathBuf, usize>,
     /// The new directory that it listed last, with its stamp.
     last_new_listing: Option<(PathBuf, Option<Stamp>)>,
     /// What is told of each change. Only the watcher of a whole command has it.
@@ -437,6 +439,7 @@ impl<'a> Watcher<'a> {
             new_names: FastSet::default(),
             changed_below: FastSet::default(),
             cleared: FastSet::default(),
+            helper_looks: FastMap::default(),
             last_new_listing: None,
             writes: None,
             moved_dirs: HashSet::new(),

@@ -142,7 +142,7 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
         let call = before.trim_end_matches(['"', '\'', '(', '[', '{', '!', '.', ' ']);
         let callee = call.rsplit(|c| !is_name_char(c) && !".:".contains(c)).next().unwrap_or(call);
         let is_argument = before[call.len()..].contains(['"', '\'', '.']);
-        let is_expanded = ["${", "$(", "$ENV{"].iter().any(|start| before.ends_with(start));
+        let is_expanded = ["${", "$(", "ENV{"].iter().any(|start| before.ends_with(start));
         if is_expanded || tested_in(line) == Some(name) {
             return true;
         }
@@ -187,6 +187,7 @@ mod tests {
             "cc $(NAME)",
             "else ifndef NAME",
             "message($ENV{NAME})",
+            "if(DEFINED ENV{NAME})",
             "os.environ.get('NAME', OTHER)",
             "os.environ[\"NAME\"]",
             "std::env::var_os(\"NAME\")",

@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::processes::Use;
-use super::{Exposure, Watcher, exists};
+use super::processes::{UnitId, Use};
+use super::{Exposure, FastMap, Watcher, exists};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::reasons::unrecordable::Unrecordable;
-use crate::memo::state;
+use crate::id::Digest;
+use crate::memo::state::{self, BaseDirs};
 
 #[derive(Default)]
 pub(super) struct BuiltCaches {
@@ -20,6 +21,10 @@ pub(super) struct BuiltCaches {
     paths: BTreeMap<PathBuf, Looks>,
     /// The files of earlier builds that the tool has found outside its known caches.
     untracked: BTreeSet<PathBuf>,
+    /// The files of earlier builds that are still unchanged, with the first tool that found each.
+    finders: FastMap<PathBuf, UnitId>,
+    /// The stamps of those that a tool has kept, and that the command has changed afterwards.
+    kept_then_changed: BTreeMap<PathBuf, Digest>,
 }
 
 /// The accesses to one path.
@@ -43,6 +48,17 @@ impl BuiltCaches {
     /// Whether a path is in a directory that the command builds into.
     pub(super) fn is_locked(&self, path: &Path) -> bool {
         self.locked_dirs.iter().any(|dir| path.starts_with(dir))
+    }
+
+    /// Whether a tool had taken a file for current before the command changed it.
+    pub(super) fn was_kept(&self, path: &Path) -> bool {
+        self.kept_then_changed.contains_key(path)
+    }
+
+    /// The inputs for such files as they were, for an answer that is in doubt.
+    pub(super) fn lost_stamps(&self, dirs: &BaseDirs) -> Inputs {
+        let stamps = self.kept_then_changed.iter();
+        stamps.map(|(path, stamp)| (Input::at(Kind::Stamp, path, dirs), *stamp)).collect()
     }
 
     fn is_seen_by_tool(&self, path: &Path) -> bool {
@@ -84,12 +100,31 @@ impl Watcher<'_> {
             && !self.is_own_change(resolved)
         {
             self.built_caches.untracked.insert(resolved.to_owned());
+            self.note_finder(resolved);
+        }
+    }
+
+    /// Notes that the current process has found a file of an earlier build.
+    pub(super) fn note_finder(&mut self, path: &Path) {
+        if self.is_owner() && !self.built_caches.finders.contains_key(path) {
+            self.built_caches.finders.insert(path.to_owned(), self.processes.unit());
+        }
+    }
+
+    /// Notes that a path is about to change. If a tool has found it, and it is not that tool which
+    /// replaces it, the tool has kept it: `cargo check` does before `cargo clean`.
+    pub(super) fn note_replacement(&mut self, path: &Path) {
+        let finder = self.built_caches.finders.remove(path);
+        if finder.is_some() && finder != self.processes.working_for() {
+            self.built_caches.kept_then_changed.insert(path.to_owned(), input::of_stamp(path));
         }
     }
 
     /// Fails if the tool has kept such a file. `cargo clean` examines them only to remove them.
     pub(super) fn reject_untracked_build(&self) -> Result<(), Unrecordable> {
-        let kept = self.built_caches.untracked.iter().find(|path| !self.is_own_change(path));
+        let caches = &self.built_caches;
+        let kept =
+            caches.untracked.iter().find(|it| !self.is_own_change(it) || caches.was_kept(it));
         kept.map_or(Ok(()), |path| Err(Unrecordable::UntrackedBuild(path.clone())))
     }
 

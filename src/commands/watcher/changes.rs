@@ -178,6 +178,9 @@ impl Watcher<'_> {
                 } else {
                     self.track_access(path, Exposure::Existence);
                 }
+                if change == Change::Remove {
+                    self.end_helper_look(path);
+                }
                 true
             }
             // `unlink` of a directory, or `rmdir` of anything else.
@@ -276,7 +279,9 @@ impl Watcher<'_> {
             self.note_guest(dir, Exposure::Metadata);
             self.note_look(dir, Exposure::Metadata);
         }
-        if matches!(kind, PathKind::Ordinary | PathKind::Temporary) {
+        self.note_replacement(path);
+        self.end_helper_look(path);
+        if matches!(kind, PathKind::Ordinary | PathKind::Temporary) || kind.is_built() {
             self.processes.add_change(path);
         }
         // A replay restores this file, even if it was compiled for a check.
@@ -325,6 +330,16 @@ impl Watcher<'_> {
         self.changed.insert(path.to_owned(), changed);
         if self.changed.len() > MAX_INPUTS {
             self.mark_unrecordable(Unrecordable::TooManyFiles);
+        }
+    }
+
+    /// Notes that the current process replaces or removes a path. A helper is trusted only with the
+    /// paths that it replaces itself: for `cp app app.old` it matters whether there was an `app`.
+    fn end_helper_look(&mut self, path: &Path) {
+        if self.helper_looks.remove(path).is_some_and(|helper| helper != self.current_process)
+            && let Some(accessed) = self.accessed.get_mut(path)
+        {
+            accessed.is_lenient = false;
         }
     }
 

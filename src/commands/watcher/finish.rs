@@ -10,7 +10,7 @@
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
 //! - `reports` finds the places to which a check was asked to write;
 //! - `code` finds out whether a part has run code of the project;
-//! - `recipes` says what its own generated files were made from.
+//! - `recipes` says what its own generated files were made from, with `own_work`.
 
 mod accessed;
 mod code;
@@ -19,6 +19,7 @@ mod generators;
 mod listings;
 mod lock_files;
 mod orders;
+mod own_work;
 mod portable;
 mod recipes;
 mod reports;
@@ -177,6 +178,7 @@ impl Watcher<'_> {
         if doubt.is_some() {
             read.extend(self.possible_sources());
             self.add_times(&mut inputs);
+            left.extend(self.built_caches.lost_stamps(dirs));
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
         self.compilers.search_piped(&self.question.argv, &own);
@@ -307,7 +309,14 @@ impl Watcher<'_> {
         let left = left.filter(|path| is_needed(path) || is_named(path) || is_report(path));
         let used = used.filter(|path| is_needed(path) || is_doubted(path));
         let dirs = &self.question.dirs;
-        left.chain(used).map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)).collect()
+        let stamps = left.chain(used).map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs));
+        let mut stamps = stamps.collect();
+        // `touch build.rs` asks for a new build, whose script may look at the clock.
+        if self.cache_files.iter().any(|path| is_needed(path) && self.built_caches.is_locked(path))
+        {
+            self.add_times(&mut stamps);
+        }
+        stamps
     }
 
     /// Adds the times of the files that the command found. They decided which generated files its

@@ -34,6 +34,8 @@ pub(super) struct Traits<'a> {
     pub(super) executable: PathBuf,
     pub(super) profiles: Vec<&'a Profile>,
     pub(super) overwrites_outputs: bool,
+    /// Whether it is one of the `helpers` of a build tool.
+    pub(super) is_helper: bool,
     pub(super) git: GitUse,
     pub(super) refreshes_index: bool,
     /// Whether it is a runner in the mode `captures`, or was started by one.
@@ -137,6 +139,8 @@ struct LastChange {
     /// How many changes came before it.
     number: u64,
     unit: UnitId,
+    /// The other units that have changed the path before.
+    earlier: Vec<UnitId>,
 }
 
 pub(super) struct Processes<'a> {
@@ -273,8 +277,14 @@ impl<'a> Processes<'a> {
     /// Notes that the current process changes a path.
     pub(super) fn add_change(&mut self, path: &Path) {
         if self.has_build_tool() {
-            let change = LastChange { number: self.changes, unit: self.unit() };
-            self.last_changes.insert(path.to_owned(), change);
+            let unit = self.unit();
+            let first = LastChange { number: 0, unit, earlier: Vec::new() };
+            let change = self.last_changes.entry(path.to_owned()).or_insert(first);
+            if change.unit != unit {
+                change.earlier.push(change.unit);
+            }
+            change.number = self.changes;
+            change.unit = unit;
             self.changes += 1;
         }
     }
@@ -282,6 +292,20 @@ impl<'a> Processes<'a> {
     /// Whether a path was changed last by a unit or one below it.
     pub(super) fn is_changed_within(&self, path: &Path, unit: UnitId) -> bool {
         self.last_changes.get(path).is_some_and(|it| self.ancestors(it.unit).any(|it| it == unit))
+    }
+
+    /// The same for any change of it.
+    pub(super) fn is_ever_changed_within(&self, path: &Path, unit: UnitId) -> bool {
+        let Some(change) = self.last_changes.get(path) else { return false };
+        let changers = change.earlier.iter().chain([&change.unit]);
+        changers.flat_map(|it| self.ancestors(*it)).any(|it| it == unit)
+    }
+
+    /// The tool with a cache that the current process is, or for which it builds.
+    pub(super) fn working_for(&self) -> Option<UnitId> {
+        let mut units = self.ancestors(self.unit()).take_while(|it| !self.units[*it].is_test);
+        let has_cache = |tool: &Tool<'_>| !tool.profile.caches.is_empty();
+        units.find(|unit| self.units[*unit].tool.as_ref().is_some_and(has_cache))
     }
 
     /// Whether others have changed a path since a unit began, so that it may have seen another
@@ -330,7 +354,8 @@ impl<'a> Processes<'a> {
             }
         }
         let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
-        traits.overwrites_outputs = self.tools(unit).any(|it| it.is_helper(name, args));
+        traits.is_helper = self.tools(unit).any(|it| it.is_helper(name, args));
+        traits.overwrites_outputs = traits.is_helper;
         let mut profiles = self.profiles.of(&[&names[0], &names[1]], args);
         // A compiler vouches for the programs that it starts, which are large to search.
         profiles.retain(|(profile, _)| {

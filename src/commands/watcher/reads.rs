@@ -145,6 +145,9 @@ impl Watcher<'_> {
                 }
                 self.note_lock_file(path);
                 self.add_candidate(path, exposure, targets == Some(Targets::Caches));
+                if self.processes.traits().is_helper {
+                    self.helper_looks.entry(path.to_owned()).or_insert(self.current_process);
+                }
             }
         }
         if self.accessed.len() + self.listed.len() > MAX_INPUTS {
@@ -282,6 +285,9 @@ impl Watcher<'_> {
             let origin = self.origins.of(path);
             let derived = Derived { origin, version, is_in_cache, unit, readers: Vec::new() };
             self.derived.insert(path.to_owned(), derived);
+        }
+        if is_in_cache && self.stat.is_file(path) {
+            self.note_finder(path);
         }
         let is_read_by_job = exposure == Exposure::Content && self.processes.tool().is_none();
         if let Some(derived) = self.derived.get_mut(path).filter(|_| is_read_by_job)

@@ -12,6 +12,7 @@ from .guests import Guests
 from .hosts import Hosts
 from .neighbors import Neighbors
 from .outside import Outside
+from .own_work import OwnWork
 from .paths import Paths
 from .processes import Processes
 from .runners import Runners
@@ -25,6 +26,6 @@ from .writers import Writers
 
 __all__ = [
     "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Neighbors", "Outside",
-    "Paths", "Processes", "Runners", "Sources", "Target", "Times", "Variables", "WarmBuilds",
-    "Ways", "Writers",
+    "OwnWork", "Paths", "Processes", "Runners", "Sources", "Target", "Times", "Variables",
+    "WarmBuilds", "Ways", "Writers",
 ]

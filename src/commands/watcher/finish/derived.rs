@@ -4,11 +4,13 @@
 //! sources then become inputs. If one is not current, the tool may have been misled by file times,
 //! and the answer is in [`Doubt`].
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use super::own_work::OwnWork;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::Build;
 use crate::commands::key::input::{Inputs, Kind};
@@ -36,6 +38,7 @@ impl Watcher<'_> {
         for unit in self.derived.values().map(|derived| derived.unit) {
             environments_now.extend(self.environment_of(unit, &mut by_tool).map(|it| (unit, it)));
         }
+        let own_work = LazyCell::new(|| OwnWork::of(self));
         let mut settings = Settings::new(self.question);
         let (mut checked_recipes, mut checked_sources) = (HashSet::new(), HashSet::new());
         let used: Vec<_> =
@@ -58,8 +61,10 @@ impl Watcher<'_> {
                 let path = dirs.path(&source.name);
                 // A script may have patched it while the tool ran.
                 let tool = self.processes.innermost_tool(derived.unit);
-                let was_other = source.kind == Kind::State
-                    && tool.is_some_and(|it| self.processes.is_changed_since(&path, it));
+                let was_other = tool.is_some_and(|tool| {
+                    source.kind == Kind::State && self.processes.is_changed_since(&path, tool)
+                        || derived.is_in_cache && own_work.was_other(source, tool)
+                });
                 if was_other || source.fingerprint(dirs) != *then {
                     return outdated(source.to_root(*then).name.replace('\0', " without "));
                 }
@@ -137,10 +142,12 @@ impl Watcher<'_> {
     }
 
     /// Whether the old content of a file had a part in the answer. It had none if the file was made
-    /// anew, and no job but its writer read it before.
-    fn is_used(&self, path: &Path, derived: &Derived) -> bool {
+    /// anew, unless a tool had kept it, or a job other than its writer had read it before.
+    pub(super) fn is_used(&self, path: &Path, derived: &Derived) -> bool {
         let writers = self.writers.get(path).map_or(&[][..], Vec::as_slice);
-        !self.is_own_change(path) || derived.readers.iter().any(|unit| !writers.contains(unit))
+        !self.is_own_change(path)
+            || self.built_caches.was_kept(path)
+            || derived.readers.iter().any(|unit| !writers.contains(unit))
     }
 
     /// Whether a recipe is of a tool that builds into its own cache. A copy of `target` that a

@@ -25,7 +25,7 @@ impl Watcher<'_> {
     /// Nobody can know all that a job depends on, such as the goal that set its flags. So `touch`
     /// must keep forcing a build.
     pub(super) fn time_orders(&self) -> Inputs {
-        let timed: Vec<_> = self.timed_paths().collect();
+        let timed: Vec<_> = self.timed_paths().chain(self.consumed_files()).collect();
         let mut targets = self.possible_targets(&timed);
         targets.extend(timed.iter().filter(|(_, path)| self.is_built(path)));
         targets.sort_unstable();
@@ -35,8 +35,19 @@ impl Watcher<'_> {
         orders
     }
 
-    /// The same for a generator. Any file that it has examined may be a source, and one with an
-    /// origin may also be generated.
+    /// The files that the command used as it found them, and then changed or removed.
+    fn consumed_files(&self) -> impl Iterator<Item = Timed<'_>> {
+        let consumed = self.derived.iter().filter(|(path, derived)| {
+            !derived.is_in_cache
+                && !self.has_kept_time(path)
+                && (!path.exists() || self.is_used(path, derived))
+        });
+        consumed.filter_map(|(path, _)| Some((self.accessed.get(path)?.modified?, path.as_path())))
+    }
+
+    /// The same as [`Self::time_orders`] for a generator.
+    ///
+    /// Any file that it has examined may be a source, and one with an origin may also be generated.
     fn orders_for_generator(&self) -> Vec<Input> {
         let dirs = &self.question.dirs;
         let files = self.compared.iter().filter(|path| {

@@ -1,12 +1,14 @@
 //! Says what the files that a command generated were made from.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::listings::Listings;
+use super::own_work::OwnWork;
 use crate::commands::config::profile::Contents;
-use crate::commands::key::input::{INDEX, Input, Kind, PROCESSOR};
+use crate::commands::key::input::{INDEX, Input, Inputs, Kind, PROCESSOR};
 use crate::commands::watcher::processes::{UnitId, Use};
 use crate::commands::watcher::{Exposure, Watcher, exists};
 use crate::commands::workspace::environment::Environment;
@@ -19,7 +21,8 @@ impl Watcher<'_> {
     pub(super) fn generated(&self, written: Vec<PathBuf>, listings: &Listings) -> Generated {
         let (mut generated, mut builder) = (Generated::default(), RecipesBuilder::default());
         let (mut recipes, mut environments) = (HashMap::new(), HashMap::new());
-        let mut lost = HashMap::new();
+        let own_work = LazyCell::new(|| OwnWork::of(self));
+        let mut own_sources = HashMap::new();
         let generators = self.generator_jobs();
         for path in written {
             let kind = self.rules.kind(&path);
@@ -34,8 +37,10 @@ impl Watcher<'_> {
             if writers.iter().any(|unit| units[*unit].is_tainted && units[*unit].tool.is_none()) {
                 continue;
             }
-            let has_lost_source =
-                |unit: &UnitId| *lost.entry(*unit).or_insert_with(|| self.has_lost_source(*unit));
+            let has_lost_source = |unit: &UnitId| {
+                let known = own_sources.entry(*unit);
+                known.or_insert_with(|| self.own_sources(*unit, &own_work)).is_none()
+            };
             if writers.iter().any(has_lost_source) {
                 // A generator uses the tool's log. Its files count as when it runs on its own.
                 if writers.iter().all(|unit| generators.contains(unit)) {
@@ -53,6 +58,7 @@ impl Watcher<'_> {
                         self.sources_of(*unit, listings)
                     }
                 });
+                let own = writers.iter().filter_map(|unit| own_sources.get(unit)?.clone());
                 let prerequisites =
                     writers.iter().flat_map(|it| self.prerequisites_of(*it, listings));
                 let env = self.environment_of(writers[0], &mut environments);
@@ -60,13 +66,24 @@ impl Watcher<'_> {
                 builder.add(
                     tool.profile.name(),
                     runs_own_code,
-                    sources.collect(),
+                    sources.chain(own.flatten()).collect(),
                     prerequisites.collect(),
                 )
             });
             generated.files.push((path, Origin::Built(recipe)));
         }
         Generated { recipes: builder.built, ..generated }
+    }
+
+    /// The further sources of a unit among the command's own changes. `None` if one is lost.
+    fn own_sources(&self, unit: UnitId, own_work: &OwnWork<'_>) -> Option<Inputs> {
+        if self.has_lost_source(unit) {
+            return None;
+        }
+        // The files of other tools are inputs themselves.
+        let is_job_in_cache = self.processes.units[unit].tool.is_none()
+            && self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty());
+        if is_job_in_cache { own_work.sources_of(unit) } else { Some(Inputs::new()) }
     }
 
     /// Whether a job has used a file that the rest of the command then changed or removed, as a
@@ -166,9 +183,6 @@ impl Watcher<'_> {
                 let settings =
                     outer.uses.iter().filter(|it| matches!(it, Use::Path(it) if counts(it)));
                 sources.extend(settings.filter_map(|used| self.source(used, None, listings)));
-                if units[unit].runs_built_program && !tool.profile.caches.is_empty() {
-                    sources.extend(self.outputs_in_project(&own));
-                }
                 break;
             }
             let is_query = |job: &&UnitId| **job < child && !units[**job].has_written;
@@ -232,18 +246,6 @@ impl Watcher<'_> {
                 self.input_for(path, self.accessed.get(&**path).filter(|_| !is_list)?)
             }
         }
-    }
-
-    /// What a build script has written outside the cache. The tool would not miss it, so it must be
-    /// there wherever the script's other outputs are taken for granted.
-    fn outputs_in_project(&self, job: &BTreeSet<UnitId>) -> Vec<(Input, Digest)> {
-        let dirs = &self.question.dirs;
-        let written = self.writers.iter().filter(|(path, writers)| {
-            writers.iter().any(|unit| job.contains(unit))
-                && self.rules.is_restored(path)
-                && path.is_file()
-        });
-        written.map(|(path, _)| Input::at(Kind::State, path, dirs).now(dirs)).collect()
     }
 
     /// Whether a job has run code of the project. What a build tool writes itself is no job's.
