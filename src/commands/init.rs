@@ -181,6 +181,7 @@ mod tests {
             ("MODE=${MODE:-a}", "MODE"),
             ("ifeq ($(MODE),)\nMODE = a\nendif", "MODE"),
             ("MODE=a\nexport MODE", "MODE"),
+            ("echo $V", "V"),
             ("prefix ?= /usr", "prefix"),
             ("find_package(Foo QUIET)", "Foo_DIR Foo_ROOT"),
         ] {

@@ -88,7 +88,7 @@ pub(crate) struct HiddenPaths {
     pub(crate) path_options: Vec<String>,
     /// Words with which a source asks for its own path.
     pub(crate) words: Vec<String>,
-    /// Names of headers that pass this path on only as a whole string, which a search finds.
+    /// Paths of headers that pass this path on only as a whole string, which a search finds.
     pub(crate) plain_in: Vec<String>,
 }
 

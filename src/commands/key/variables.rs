@@ -136,22 +136,21 @@ fn word_bytes(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// The names of the variables that a line of code seems to read, as in `$NAME`, `getenv("NAME")` or
 /// `process.env.NAME`.
 pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
+    const EXPANSIONS: [&str; 6] = ["${", "$(", "ENV{", "$(origin ", "$(value ", "$(flavor "];
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let is_read = move |name: &&str| {
         let before = &line[..name.as_ptr().addr() - line.as_ptr().addr()];
         let call = before.trim_end_matches(['"', '\'', '(', '[', '{', '!', '.', ' ']);
         let callee = call.rsplit(|c| !is_name_char(c) && !".:".contains(c)).next().unwrap_or(call);
         let is_argument = before[call.len()..].contains(['"', '\'', '.']);
-        let is_expanded = ["${", "$(", "ENV{"].iter().any(|start| before.ends_with(start));
+        let is_expanded = EXPANSIONS.iter().any(|start| before.ends_with(start));
         if is_expanded || tested_in(line) == Some(name) {
             return true;
         }
         if line[before.len()..].starts_with("ENV{") {
             return false;
         }
-        // A single letter after `$` is too often something else.
-        name.len() > 1 && before.ends_with('$')
-            || is_argument && callee.to_ascii_lowercase().contains("env")
+        before.ends_with('$') || is_argument && callee.to_ascii_lowercase().contains("env")
     };
     let is_name = |word: &&str| {
         word.starts_with(|c: char| c.is_ascii_uppercase())
@@ -185,6 +184,7 @@ mod tests {
             "echo $NAME",
             "x = ${NAME:-1} OTHER",
             "cc $(NAME)",
+            "ifeq ($(origin NAME),undefined)",
             "else ifndef NAME",
             "message($ENV{NAME})",
             "if(DEFINED ENV{NAME})",

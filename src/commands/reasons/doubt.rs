@@ -20,7 +20,7 @@ pub(crate) enum Doubt {
     PartlyUpdated(String),
     /// It used the bytecode of this source, and might have failed if it had compiled that.
     HiddenWarning(String),
-    /// A build script used this path, which an earlier run had left.
+    /// A build script used or kept this path, which an earlier run had left.
     Leftover(String),
 }
 
@@ -42,7 +42,7 @@ impl fmt::Display for Doubt {
                 write!(f, "the bytecode of {file} hides a warning, and warnings may be errors")
             }
             Self::Leftover(path) => {
-                write!(f, "a build script used {path}, which an earlier run has left; {cure}")
+                write!(f, "an earlier run has left {path} for a build script; {cure}")
             }
             Self::OtherCheckout(file) => {
                 write!(f, "it read {file}, which is in another checkout of this repository")

@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use foldhash::fast::RandomState;
 use memchr::memmem;
 
+use super::linked;
 use super::secrets::{self, MIN_VALUE_LEN};
-use crate::commands::config::part::{Part, PartKind, PartRule};
+use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::key::input;
 use crate::commands::key::input::{
     ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind, NAMED_PARENTS,
@@ -40,6 +41,9 @@ const MAX_SETTINGS_BYTES: usize = 64 * 1024;
 const MAX_SEARCHED_NAMES: usize = 32;
 /// Where the scripts of the operating system are.
 const SYSTEM_DIRS: [&str; 4] = ["/bin", "/usr/bin", "/usr/lib", "/usr/share"];
+/// A relative path from a build script's directory to its package begins so, and depends on where
+/// the checkout is.
+const WAY_OUT_OF_BUILD: &[u8] = b"../../../../../";
 /// Variables whose values count as whole words, however short they are.
 const USER_NAMES: [&str; 2] = ["USER", "LOGNAME"];
 
@@ -97,7 +101,8 @@ pub(crate) fn find(
     match &question.part {
         Some(part) if part.rule.kind == PartKind::Compiler => {
             found.extend(reported_variables(&part.rule, observed));
-            found.extend(named_by_libraries(part, observed, dirs));
+            let is_printed = printed_locations.contains(&Location::Workspace);
+            found.extend(linked::named_in_project(part, observed, is_printed, dirs));
         }
         // All that a search could find counts anyway.
         Some(part)
@@ -118,11 +123,13 @@ pub(crate) fn find(
             }
         }
     }
+    found.extend(linked::named_by_thin_archives(&observed.read_outside, dirs));
     // No search of machine code is reliable: it may compute a name, or have a path in pieces.
     if observed.has_run_own_code {
         found.insert(Input::new(Kind::Variable, ALL_VARIABLES));
         names.probed.clear();
-        if question.cwd.starts_with(&dirs.workspace) {
+        let leads_out = produced.iter().any(|text| memmem::find(text, WAY_OUT_OF_BUILD).is_some());
+        if question.cwd.starts_with(&dirs.workspace) || leads_out && !question.is_compiler() {
             for_replay.extend(Location::ALL.map(Input::location));
         }
     }
@@ -197,21 +204,6 @@ fn reported_variables(rule: &PartRule, observed: &Observed) -> Vec<Input> {
         }
     }
     found
-}
-
-/// The input for the workspace, if a library that a compiler has read leads into it by its path. A
-/// linker follows the run path of a shared library, and the members of a thin archive.
-fn named_by_libraries(part: &Part, observed: &Observed, dirs: &BaseDirs) -> Option<Input> {
-    let workspace = Location::Workspace.path(dirs)?;
-    let is_library = |path: &&PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let is_crate = part.searched_dirs.iter().any(|dir| path.starts_with(dir));
-        !is_crate && name.split('.').skip(1).any(|suffix| ["so", "a"].contains(&suffix))
-    };
-    let leads_in =
-        |text: Vec<u8>| !text.starts_with(b"!<arch>") && memmem::find(&text, workspace).is_some();
-    let libraries = observed.read.iter().map(|(path, _)| path).filter(is_library);
-    libraries.flat_map(fs::read).any(leads_in).then(|| Input::location(Location::Workspace))
 }
 
 /// Finds the names of ambient variables and of probed files.

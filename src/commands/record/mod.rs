@@ -2,6 +2,7 @@
 
 pub(super) mod answer;
 pub(super) mod files;
+mod linked;
 pub(super) mod mentions;
 pub(super) mod restore;
 mod secrets;

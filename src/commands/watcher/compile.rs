@@ -39,6 +39,8 @@ pub(crate) struct Given {
     pub(crate) absolute: BTreeSet<Location>,
     /// The same for the paths that it does replace.
     pub(crate) mapped: BTreeSet<Location>,
+    /// Those through which a path may lead to sources elsewhere, as `/app/../lib` does.
+    pub(crate) passed_through: BTreeSet<Location>,
     /// The directories whose paths are data, as in `-DROOT=/app`.
     pub(crate) as_data: BTreeSet<Location>,
 }
@@ -78,7 +80,7 @@ impl Given {
                     given.records_paths = true;
                 }
             } else if !arg.starts_with('-') || any_matches(&hidden.path_options, arg) {
-                given.absolute.extend(named);
+                given.note_path(arg.as_bytes(), named);
             } else {
                 given.as_data.extend(named);
                 if locations::level_of_parent_in(arg.as_bytes(), dirs).is_some() {
@@ -87,7 +89,8 @@ impl Given {
             }
         }
         for (_, value) in env.iter().filter(|(it, _)| !NO_SOURCE_PATHS.iter().any(|no| it == no)) {
-            given.absolute.extend(locations::named_in(value.as_encoded_bytes(), dirs));
+            let value = value.as_encoded_bytes();
+            given.note_path(value, locations::named_in(value, dirs));
         }
         // A map of the home directory leaves the place of any workspace that lies within it.
         if !is_map_reliable || mapped.contains(&Location::Home) {
@@ -98,6 +101,14 @@ impl Given {
             given.recorded = Location::ALL.into_iter().filter(|it| !mapped.contains(it)).collect();
         }
         given
+    }
+
+    /// Notes a path that may lead to sources, and in which these directories are `named`.
+    fn note_path(&mut self, path: &[u8], named: BTreeSet<Location>) {
+        if memchr::memmem::find(path, b"/..").is_some() {
+            self.passed_through.extend(&named);
+        }
+        self.absolute.extend(named);
     }
 
     /// Notes one of the words with which a source asks for its own path.
@@ -117,6 +128,7 @@ impl Given {
         self.recorded.extend(other.recorded);
         self.absolute.extend(other.absolute);
         self.mapped.extend(other.mapped);
+        self.passed_through.extend(other.passed_through);
         self.as_data.extend(other.as_data);
     }
 }

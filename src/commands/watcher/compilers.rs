@@ -50,6 +50,8 @@ pub(super) struct Hidden {
     pub(super) clock_word: Option<String>,
     /// Something that is not understood, with which they may depend on anything.
     pub(super) unknown: Option<String>,
+    /// Whether a compiler has read a precompiled header, and may fail if a source is touched.
+    pub(super) checks_times: bool,
 }
 
 impl<'a> Compilers<'a> {
@@ -74,11 +76,13 @@ impl<'a> Compilers<'a> {
         if location != Location::of(path, dirs) && read_text(path).is_some() {
             calls.of_sources.extend(location);
         }
-        if calls.written.contains(path) || calls.searched.contains(path) {
+        if calls.searched.contains(path) {
             return false;
         }
-        calls.searched.insert(path.to_owned());
-        calls.search(path, dirs);
+        if !calls.written.contains(path) {
+            calls.searched.insert(path.to_owned());
+            calls.search(path, dirs);
+        }
 
         // Precompiled headers may lie in a directory with such a name.
         let mut names = path.iter().rev().take(2);
@@ -177,7 +181,7 @@ impl Calls<'_> {
         if given.clock_word.is_none() {
             given.clock_word = self.rule.clock_words.iter().find(occurs).cloned();
         }
-        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        let name = path.as_os_str().as_encoded_bytes();
         let is_plain = location.is_none() && any_matches(&paths.plain_in, name);
         if !is_plain {
             paths.words.iter().filter(occurs).for_each(|word| given.note_word(word, paths));
@@ -203,7 +207,7 @@ impl Calls<'_> {
         }
 
         hidden.locations.extend(given.as_data.union(&self.literal));
-        let mut of_sources = self.of_sources.clone();
+        let mut of_sources = &self.of_sources | &given.passed_through;
         if given.asks_for_path {
             hidden.locations.extend(given.absolute.intersection(&of_sources));
         }

@@ -148,6 +148,7 @@ impl Watcher<'_> {
     pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
         let dirs = &self.question.dirs;
         self.check_trusted_files()?;
+        self.note_remaining_leftovers();
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = (self.accessed_inputs()?, self.listing_inputs()?);
         inputs.extend(listings.values().cloned());
@@ -177,8 +178,10 @@ impl Watcher<'_> {
         read.extend(self.guests.files());
         if doubt.is_some() {
             read.extend(self.possible_sources());
-            self.add_times(&mut inputs);
             left.extend(self.built_caches.lost_stamps(dirs));
+        }
+        if doubt.is_some() || self.hidden.checks_times {
+            self.add_times(&mut inputs);
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
         self.compilers.search_piped(&self.question.argv, &own);

@@ -1,4 +1,4 @@
-//! Notices that a build script uses what an earlier run has left in its directory.
+//! Notices that a build script uses or keeps what an earlier run has left in its directory.
 //!
 //! Its tool does not empty that directory, so the script may succeed where it would fail in a clean
 //! build. The answer is then in doubt, and the script's outputs get no origin.
@@ -7,6 +7,8 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use walkdir::WalkDir;
+
 use super::{Exposure, Watcher, exists};
 use crate::observe::Change;
 
@@ -14,7 +16,7 @@ use crate::observe::Change;
 pub(super) struct Leftovers {
     /// The directories that a script makes if they are missing, and the files that it removes.
     renewed: HashSet<PathBuf>,
-    /// The first one that a script has used.
+    /// The first one that a script has used or kept.
     pub(super) used: Option<PathBuf>,
 }
 
@@ -55,6 +57,23 @@ impl Watcher<'_> {
         if self.is_in_script_folder(dir) && !self.is_new(dir) {
             for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
                 self.note_leftover(&entry.path(), Exposure::Existence);
+            }
+        }
+    }
+
+    /// Looks for what the scripts of an exited command have neither written nor renewed. A linker,
+    /// a macro or a test may still find it there.
+    pub(super) fn note_remaining_leftovers(&mut self) {
+        for unit in 0..self.processes.units.len() {
+            let folder = self.processes.units[unit].script_folder.as_ref();
+            let Some(folder) = folder.filter(|it| !self.is_new(it)) else { continue };
+            let entries = WalkDir::new(folder).min_depth(1).into_iter().flatten();
+            let mut paths = entries.map(walkdir::DirEntry::into_path);
+            let is_left =
+                |it: &PathBuf| !self.is_own_change(it) && !self.leftovers.renewed.contains(it);
+            if let Some(path) = paths.find(is_left) {
+                self.leftovers.used.get_or_insert(path);
+                self.processes.units[unit].is_tainted = true;
             }
         }
     }

@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use crate::observe::{Change, Interference};
+use super::sys::files::is_open;
+use crate::observe::{Change, Interference, Opened};
 
 /// The kernel queues 16,384 events by default. The queue is read after so many accesses.
 const ACCESSES_PER_READ: u32 = 256;
@@ -69,11 +70,13 @@ impl WriteWatch {
             Change::SetOfLink => self.expect(path, |entry| entry.has_own_attributes = true),
             Change::Remove | Change::RemoveDir if exists() => {
                 self.forget_dir(path);
+                self.note_open_writer(path);
                 self.expect(path, |entry| entry.removals += 1);
             }
             Change::Rename { to } if exists() => {
                 self.forget_dir(path);
                 self.forget_dir(to);
+                self.note_open_writer(to);
                 // If the file is still open, it is closed under its new name, unless the rename
                 // fails.
                 let mut open = 0;
@@ -105,6 +108,20 @@ impl WriteWatch {
     pub(crate) fn interferences(&mut self) -> &[Interference] {
         self.read_events();
         &self.found
+    }
+
+    /// Examines a file that is about to lose its name. A writer causes no event until it closes the
+    /// file, which may be after the run.
+    fn note_open_writer(&mut self, path: &Path) {
+        let is_file = path.symlink_metadata().is_ok_and(|it| it.is_file());
+        if !is_file || !is_open(path, Opened::ForWriting) {
+            return;
+        }
+        let path = in_real_dir(path);
+        let id = || Some((*self.dirs.get(path.parent()?)?, path.file_name()?.to_owned()));
+        if id().and_then(|id| self.entries.get(&id)).is_some_and(|entry| entry.writes == 0) {
+            self.found.push(Interference::Changed(path));
+        }
     }
 
     fn expect(&mut self, path: &Path, announce: impl FnOnce(&mut Entry)) {
@@ -267,6 +284,15 @@ mod tests {
             std::os::unix::fs::symlink("other", out).unwrap();
         };
         assert_eq!(found_after(link), ["out"]);
+        let mut writer = None;
+        let keep_open = |watch: &mut WriteWatch, out: &Path, _: &Path| {
+            // A process that another test forks holds our descriptors for a moment.
+            while is_open(out, Opened::ForWriting) {}
+            writer = Some(fs::File::create(out).unwrap());
+            watch.on_change(out, Change::Remove);
+            fs::remove_file(out).unwrap();
+        };
+        assert_eq!(found_after(keep_open), ["out"]);
     }
 
     #[test]

@@ -170,3 +170,12 @@ return write(open(words[2], O_WRONLY | O_CREAT | O_EXCL, 0644), "exported", 8) !
         self.retitle()
         self.assert_fails_as_bare("./job")
         self.assertEqual(self.read("data"), "precious")
+
+    @needs("clang")
+    def test_a_check_fails_once_a_precompiled_header_is_outdated(self):
+        self.checkout({"all.h": "int a;\n", "a.c": "",
+                       "Makefile": "lint:\n\tclang -include-pch all.pch -fsyntax-only a.c\n"})
+        self.prepare("clang -x c-header all.h -o all.pch")
+        self.passes("make lint")
+        self.prepare("touch -d yesterday all.h")
+        self.assert_fails_as_bare("make lint")

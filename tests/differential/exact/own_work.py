@@ -76,3 +76,13 @@ class OwnWork(Case):
             self.passes("make")
             self.passes("make")
             self.prepare("test -f old")
+
+    @needs("cargo")
+    def test_a_listed_directory_is_touched(self):
+        files = crate_with_script('assert_eq!(std::fs::read_dir("src").unwrap().count(), 1);') | {
+            "evalmesh.toml": 'checks = ["./job"]\n', "job": sh("touch src", "cargo check -q")}
+        self.checkout(files)
+        self.passes("cargo check -q")
+        self.passes("./job")
+        self.checkout(files | {"src/more": ""}, "second")
+        self.assert_fails_as_bare("./job")

@@ -55,6 +55,28 @@ class Paths(Case):
         done = self.check_second_checkout(files | job(line), "./job", "unit.o")
         self.assertEqual(done.cached_parts, 1, done)
 
+    @needs("cc")
+    def test_a_source_is_reached_through_the_checkout(self):
+        write(self.base, {"lib/a.c": "void f(char *); void g() { char a[] = __FILE__; f(a); }\n"})
+        self.check_recipe({}, "a.o", "cc -c $(CURDIR)/../lib/a.c")
+
+    @needs("cc")
+    def test_another_header_is_called_assert_h(self):
+        write(self.base, {"sdk/assert.h": "#define CHECK char a[] = __FILE__; f(a)\n"})
+        source = "#include <sdk/assert.h>\nvoid f(char *); void g() { CHECK; }\n"
+        self.check_recipe({"a.c": source}, "a.o", "cc -I.. -c $(CURDIR)/a.c")
+
+    @needs("cc", "ar")
+    def test_a_thin_archive_outside_leads_into_the_first_checkout(self):
+        files = {"a.c": MAIN, "Makefile": "app:\n\tcc ../liba.a -o app\n"}
+        self.checkout(files)
+        self.prepare('cc -c a.c && ar rcT ../liba.a "$PWD/a.o"')
+        self.passes("make")
+        self.prepare("sed -i s/0/1/ a.c && cc -c a.c")
+        self.checkout(files, "second")
+        self.prepare("cc -c a.c")
+        self.assert_builds_as_bare("make", "app")
+
     @needs("cc", "x86-64")
     def test_a_c_object_with_absolute_paths_is_shared(self):
         self.check_shared_object(C_UNIT, "cc", "unit.c")

@@ -107,7 +107,7 @@ std::fs::read("target/tmp/left").unwrap(); }\n""",
 assert!(std::process::Command::new("sh").arg("job").status().unwrap().success());"""))
         renewing = "mkdir -p dir; echo > dir/file; echo > stamp"
         for job in [renewing, "test -e stamp; echo > stamp", "echo > dir/file", "echo *",
-                    "echo >> stamp", f"unlink stamp; {renewing}"]:
+                    "echo >> stamp", "echo > stamp", f"unlink stamp; {renewing}"]:
             with self.subTest(job):
                 self.write({"job": f"cd $OUT_DIR; {job}\n"})
                 if renewing in job:

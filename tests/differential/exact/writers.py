@@ -370,3 +370,14 @@ std::fs::read_to_string("conf").unwrap().parse().unwrap() }\n""",
         swap = dict.fromkeys(["one", "two"], lambda: self.prepare("mv a c; mv b a; mv c b"))
         self.assertIn("1\n2\n", self.passes("./job", meanwhile=swap).stderr)
         self.assertIn("1\n1\n", self.passes("./job").stderr)
+
+    def test_another_writer_keeps_a_temporary_file_open(self):
+        self.checkout({"job": sh("echo bad > ../tmp/a", "./pause written", "grep good ../tmp/a")})
+        temporary = self.base / "tmp"
+        temporary.mkdir()
+
+        def overwrite():
+            self.enterContext((temporary / "a").open("wb", buffering=0)).write(b"good")
+
+        self.passes("./job", meanwhile={"written": overwrite}, TMPDIR=str(temporary))
+        self.assert_fails_as_bare("./job", TMPDIR=str(temporary))

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::own_work::OwnWork;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::Build;
-use crate::commands::key::input::{Inputs, Kind};
+use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::watcher::{Derived, Watcher};
 use crate::commands::workspace::environment::Environment;
@@ -72,7 +72,7 @@ impl Watcher<'_> {
                 if source.is_path() && self.built_caches.is_intermediate(&path) {
                     continue;
                 }
-                if !source.is_path() || !self.is_own_change(&path) {
+                if !self.is_own_source(source, &path) {
                     inputs.insert(source.clone(), *then);
                 }
                 read.extend((source.kind == Kind::State).then_some(path));
@@ -96,6 +96,15 @@ impl Watcher<'_> {
         let timed = used.into_iter().filter(|(_, derived)| !derived.is_in_cache);
         let doubt = self.doubt_about_targets(&timed.collect::<Vec<_>>(), read);
         doubt.or_else(|| self.doubt_about_updates(read))
+    }
+
+    /// Whether the command itself has provided a source. Changing the time or mode of a directory
+    /// does not provide its entries.
+    fn is_own_source(&self, source: &Input, path: &Path) -> bool {
+        match source.kind {
+            Kind::Listing => self.is_new(path),
+            _ => source.is_path() && self.is_own_change(path),
+        }
     }
 
     /// What takes the place of the sources of a cache's files, if those are in doubt: all files

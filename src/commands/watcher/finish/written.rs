@@ -14,6 +14,7 @@ use crate::commands::workspace::owner::Owner;
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 use crate::memo::state::absent;
+use crate::observe::{self, Opened};
 
 /// A path that a replay must restore.
 pub(in crate::commands) struct Changed {
@@ -84,7 +85,22 @@ impl Watcher<'_> {
                 }
             }
         }
+        self.reject_open_writers(&files)?;
         Ok((files, changes))
+    }
+
+    /// A writer is otherwise noticed only when it closes the file. Files that a replay restores are
+    /// examined when they are packed.
+    fn reject_open_writers(&self, files: &[PathBuf]) -> Result<(), Unrecordable> {
+        let has_writer = |path: &&PathBuf| {
+            self.must_be_own_work(path)
+                && !self.rules.is_restored(path)
+                && observe::is_open(path, Opened::ForWriting)
+        };
+        match files.iter().find(has_writer) {
+            Some(path) => Err(Unrecordable::ChangedDuringRun(path.clone())),
+            None => Ok(()),
+        }
     }
 
     /// A `chown` alone leaves the fingerprint of a path as it was.
