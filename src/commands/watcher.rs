@@ -497,8 +497,9 @@ impl<'a> Watcher<'a> {
 
     /// The patterns of the variables that the command's tools read.
     pub(super) fn tool_variables(&self) -> Vec<String> {
-        let all: BTreeSet<_> = self.rules.tool_variables().chain(&self.tool_variables).collect();
-        all.into_iter().cloned().collect()
+        let mut all = self.variables_of_scripts();
+        all.extend(self.rules.tool_variables().chain(&self.tool_variables).cloned());
+        all.into_iter().collect()
     }
 
     /// What the exited command would have cost unobserved.

@@ -50,6 +50,14 @@ pub(crate) fn read_searched_text(path: &Path) -> Option<Vec<u8>> {
     if file.is_file() && file.len() <= MAX_SEARCHED_BYTES { read_text(path) } else { None }
 }
 
+/// The content of a file that has just been examined, with fewer system calls than [`fs::read`].
+/// Empty if it cannot be read.
+pub(crate) fn read_known_length(path: &Path, len: u64) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(usize::try_from(len).unwrap_or_default());
+    let _ = File::open(path).and_then(|file| file.take(len).read_to_end(&mut bytes));
+    bytes
+}
+
 /// Whether a file is in the `bin` of a virtual environment, where packages install their programs.
 pub(crate) fn is_in_venv(path: &Path) -> bool {
     path.ancestors().nth(2).is_some_and(|dir| dir.join("pyvenv.cfg").exists())

@@ -159,6 +159,14 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
     line.split(move |c| !is_name_char(c)).filter(is_name).filter(is_read)
 }
 
+/// The names in make's `$(name)` and cargo's `rerun-if-env-changed=name`, in any case.
+pub(crate) fn asked_of_tool(text: &[u8]) -> impl Iterator<Item = &str> {
+    words(text).filter(move |word| {
+        let before = &text[..word.as_ptr().addr() - text.as_ptr().addr()];
+        ["$", "$(", "${", "env-changed="].iter().any(|start| before.ends_with(start.as_bytes()))
+    })
+}
+
 /// The variable of which a line of a makefile asks whether it is set.
 pub(crate) fn tested_in(line: &str) -> Option<&str> {
     let mut words = line.split_whitespace().skip_while(|word| *word == "else");

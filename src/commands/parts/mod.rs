@@ -247,8 +247,13 @@ impl<'a, 'w> Parts<'a, 'w> {
     fn lookup_of(&mut self, question: Arc<Question>, must_run: bool) -> Lookup {
         let is_repeated =
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));
+        // `touch build.rs` is how people renew a time stamp in their program.
+        let may_stamp = question.part_kind() == Some(PartKind::Script)
+            && question.cwd.starts_with(&question.dirs.workspace)
+            && !self.question.is_check;
         let must_run = must_run
             || is_repeated
+            || may_stamp
             || self.is_within_refuted()
             || self.store.cache.is_fresh
             || self.whole.always_runs()

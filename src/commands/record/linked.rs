@@ -1,6 +1,7 @@
-//! Finds the path of the workspace in the binary files that a linker has read. In another checkout,
-//! the same bytes still name this one.
+//! Finds the path of the workspace in the binary files that a command has read. In another
+//! checkout, the same bytes still name this one.
 
+use std::cell::LazyCell;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -10,8 +11,12 @@ use memchr::memmem;
 use crate::commands::config::part::Part;
 use crate::commands::key::input::Input;
 use crate::commands::key::locations::Location;
+use crate::commands::key::question::{MAX_HASHED_BYTES, Question};
+use crate::commands::key::texts::MAX_SEARCHED_BYTES;
 use crate::commands::watcher::Observed;
 use crate::memo::state::BaseDirs;
+
+const SYSTEM_DIRS: [&str; 6] = ["/bin", "/etc", "/lib", "/lib64", "/nix/store", "/usr"];
 
 /// The input for the workspace, if a file of the project makes a compiler depend on its path.
 ///
@@ -31,9 +36,18 @@ pub(super) fn named_in_project(
     named_in(observed.read.iter().map(|(path, _)| path).filter(counts), dirs)
 }
 
-/// The same for the thin archives among the files that any command has read outside the project.
-pub(super) fn named_by_thin_archives(outside: &[PathBuf], dirs: &BaseDirs) -> Option<Input> {
-    named_in(outside.iter().filter(|path| is_thin_archive(path)), dirs)
+/// The same for the programs and libraries that any command has read outside the project. Installed
+/// software is too large to be searched for each run.
+pub(super) fn named_outside(question: &Question, outside: &[PathBuf]) -> Option<Input> {
+    let install_dirs = LazyCell::new(|| question.install_dirs());
+    let limit = if question.is_compiler() { MAX_SEARCHED_BYTES } else { MAX_HASHED_BYTES };
+    let is_own_code = |path: &Path| {
+        !SYSTEM_DIRS.iter().any(|dir| path.starts_with(dir))
+            && !install_dirs.iter().any(|dir| path.starts_with(dir))
+            && path.symlink_metadata().is_ok_and(|it| it.is_file() && it.len() <= limit)
+            && (starts_with(path, b"\x7fELF") || starts_with(path, b"!<arch>"))
+    };
+    named_in(outside.iter().filter(|it| is_thin_archive(it) || is_own_code(it)), &question.dirs)
 }
 
 fn named_in<'a>(files: impl Iterator<Item = &'a PathBuf>, dirs: &BaseDirs) -> Option<Input> {
@@ -48,9 +62,10 @@ fn has_suffix(path: &Path, suffix: &str) -> bool {
 }
 
 fn is_thin_archive(path: &Path) -> bool {
-    let mut magic = [0; 7];
-    has_suffix(path, "a")
-        && path.is_file()
-        && File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok()
-        && magic == *b"!<thin>"
+    has_suffix(path, "a") && path.is_file() && starts_with(path, b"!<thin>")
+}
+
+fn starts_with(path: &Path, magic: &[u8]) -> bool {
+    let mut head = vec![0; magic.len()];
+    File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok() && head == magic
 }

@@ -23,7 +23,9 @@ use crate::commands::key::locations;
 use crate::commands::key::locations::Location;
 use crate::commands::key::question::{MAX_HASHED_BYTES, Question};
 use crate::commands::key::search_path;
-use crate::commands::key::texts::{MAX_SEARCHED_BYTES, is_in_venv, read_searched_text};
+use crate::commands::key::texts::{
+    MAX_SEARCHED_BYTES, is_in_venv, read_known_length, read_searched_text,
+};
 use crate::commands::key::variables;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Observed;
@@ -123,7 +125,7 @@ pub(crate) fn find(
             }
         }
     }
-    found.extend(linked::named_by_thin_archives(&observed.read_outside, dirs));
+    found.extend(linked::named_outside(question, &observed.read_outside));
     // No search of machine code is reliable: it may compute a name, or have a path in pieces.
     if observed.has_run_own_code {
         found.insert(Input::new(Kind::Variable, ALL_VARIABLES));
@@ -245,7 +247,7 @@ impl<'a> Names<'a> {
             if !file.is_file() || file.len() > limit {
                 continue;
             }
-            let text = fs::read(path).unwrap_or_default();
+            let text = read_known_length(path, file.len());
             if is_executable && text.starts_with(b"\x7fELF") {
                 self.add_variables_of_program(&text);
             }

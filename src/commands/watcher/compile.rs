@@ -88,8 +88,11 @@ impl Given {
                 }
             }
         }
-        for (_, value) in env.iter().filter(|(it, _)| !NO_SOURCE_PATHS.iter().any(|no| it == no)) {
+        for (name, value) in env.iter().filter(|(it, _)| !NO_SOURCE_PATHS.iter().any(|no| it == no))
+        {
             let value = value.as_encoded_bytes();
+            let assignment = [name.as_encoded_bytes(), value].join(&b'=');
+            given.records_paths |= any_matches(&hidden.recorded_by, assignment);
             given.note_path(value, locations::named_in(value, dirs));
         }
         // A map of the home directory leaves the place of any workspace that lies within it.
@@ -233,6 +236,8 @@ mod tests {
             ("cc -c a.c -DROOT=/w/app", [false, false, true]),
             ("cc a.o -Wl,-rpath,/w/app/lib", [false, false, true]),
             ("cc -ffile-prefix-map=/w=/t -c /w/app/a.c", [true, true, false]),
+            ("C_INCLUDE_PATH=a/../inc cc -c a.c", [true, false, false]),
+            ("cc -isystem a/../inc -c a.c", [true, false, false]),
             ("cc -g -c a.c", [true, false, false]),
             ("cc -g -ffile-prefix-map=/w/app=. -c /w/app/a.c", [false, false, false]),
             ("cc -g -ffile-prefix-map=/w/app/src=. -c a.c", [true, false, false]),

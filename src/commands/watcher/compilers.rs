@@ -50,8 +50,6 @@ pub(super) struct Hidden {
     pub(super) clock_word: Option<String>,
     /// Something that is not understood, with which they may depend on anything.
     pub(super) unknown: Option<String>,
-    /// Whether a compiler has read a precompiled header, and may fail if a source is touched.
-    pub(super) checks_times: bool,
 }
 
 impl<'a> Compilers<'a> {
@@ -76,13 +74,11 @@ impl<'a> Compilers<'a> {
         if location != Location::of(path, dirs) && read_text(path).is_some() {
             calls.of_sources.extend(location);
         }
-        if calls.searched.contains(path) {
+        if calls.written.contains(path) || calls.searched.contains(path) {
             return false;
         }
-        if !calls.written.contains(path) {
-            calls.searched.insert(path.to_owned());
-            calls.search(path, dirs);
-        }
+        calls.searched.insert(path.to_owned());
+        calls.search(path, dirs);
 
         // Precompiled headers may lie in a directory with such a name.
         let mut names = path.iter().rev().take(2);
@@ -143,6 +139,17 @@ impl<'a> Compilers<'a> {
                 }
             }
         }
+    }
+
+    /// The files that compilers have read or written, if a call was not understood.
+    pub(super) fn files_if_unknown(&self) -> impl Iterator<Item = &PathBuf> {
+        let unknown = self.0.iter().filter(|calls| calls.given.unknown.is_some());
+        unknown.flat_map(|calls| calls.searched.iter().chain(&calls.written))
+    }
+
+    /// Whether a compiler has read a file that no compiler has written.
+    pub(super) fn has_read(&self, path: &Path) -> bool {
+        self.0.iter().any(|calls| calls.searched.contains(path))
     }
 
     /// Adds what follows from all calls.

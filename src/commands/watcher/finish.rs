@@ -8,6 +8,7 @@
 //! - `orders` adds the comparisons of times that a build tool made, and `updates` those by which it
 //!   replaced a file;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
+//! - `precompiled` finds the headers that hold the times of their sources;
 //! - `reports` finds the places to which a check was asked to write;
 //! - `code` finds out whether a part has run code of the project;
 //! - `recipes` says what its own generated files were made from, with `own_work`.
@@ -21,6 +22,7 @@ mod lock_files;
 mod orders;
 mod own_work;
 mod portable;
+mod precompiled;
 mod recipes;
 mod reports;
 mod updates;
@@ -31,6 +33,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use self::listings::Listings;
 pub(in crate::commands) use self::written::Changed;
 use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
 use crate::commands::config::profile::Contents;
@@ -150,13 +153,7 @@ impl Watcher<'_> {
         self.check_trusted_files()?;
         self.note_remaining_leftovers();
         let (written, mut changes) = self.written_or_removed()?;
-        let (mut inputs, listings) = (self.accessed_inputs()?, self.listing_inputs()?);
-        inputs.extend(listings.values().cloned());
-        self.add_listed_changes(&mut inputs);
-        inputs.extend(self.other_inputs.clone());
-        inputs.extend(self.expected_in_caches());
-        inputs.extend(self.inputs_of_guests()?);
-        inputs.extend(self.time_orders());
+        let (mut inputs, listings) = self.direct_inputs()?;
         let temporary = self.free_temporary_paths();
         let temporary_paths = temporary.keys().map(|input| input.name.clone()).collect();
         inputs.extend(temporary);
@@ -180,7 +177,7 @@ impl Watcher<'_> {
             read.extend(self.possible_sources());
             left.extend(self.built_caches.lost_stamps(dirs));
         }
-        if doubt.is_some() || self.hidden.checks_times {
+        if doubt.is_some() || self.has_precompiled_header() {
             self.add_times(&mut inputs);
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
@@ -190,7 +187,9 @@ impl Watcher<'_> {
         read_outside.retain(|path| !self.rules.is_download(path));
         let mut hidden = std::mem::take(&mut self.hidden);
         self.compilers.add_hidden(self.question, &mut hidden);
+        let always_runs = self.processes.always_runs.take().or(hidden.clock_word.take());
         Ok(Observed {
+            always_runs: always_runs.or_else(|| self.unrestorable_header(&changes)),
             inputs,
             doubt,
             left,
@@ -217,9 +216,21 @@ impl Watcher<'_> {
             found_times: self.found_times(),
             last_run_files: self.files_about_last_run(&written),
             generated: self.generated(written, &listings),
-            always_runs: self.processes.always_runs.take().or(hidden.clock_word),
             parts: Vec::new(),
         })
+    }
+
+    /// The inputs for what the command itself has accessed, and the listings among them.
+    fn direct_inputs(&self) -> Result<(Inputs, Listings), Unrecordable> {
+        let mut inputs = self.accessed_inputs()?;
+        let listings = self.listing_inputs()?;
+        inputs.extend(listings.values().cloned());
+        self.add_listed_changes(&mut inputs);
+        inputs.extend(self.other_inputs.clone());
+        inputs.extend(self.expected_in_caches());
+        inputs.extend(self.inputs_of_guests()?);
+        inputs.extend(self.time_orders());
+        Ok((inputs, listings))
     }
 
     /// Checks the files that are no inputs themselves, but that others stand for.
@@ -315,8 +326,8 @@ impl Watcher<'_> {
         let stamps = left.chain(used).map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs));
         let mut stamps = stamps.collect();
         // `touch build.rs` asks for a new build, whose script may look at the clock.
-        if self.cache_files.iter().any(|path| is_needed(path) && self.built_caches.is_locked(path))
-        {
+        let is_product = |path: &PathBuf| is_needed(path) && self.built_caches.is_locked(path);
+        if self.question.part.is_none() && self.cache_files.iter().any(is_product) {
             self.add_times(&mut stamps);
         }
         stamps

@@ -9,7 +9,6 @@ use crate::commands::config::profile::Contents;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::libraries;
 use crate::commands::key::locations::Location;
-use crate::commands::key::texts::read_text;
 use crate::commands::watcher::compile::Given;
 use crate::commands::workspace::rules::PathKind;
 use crate::observe::{Access, Program};
@@ -71,8 +70,7 @@ impl<'a> Watcher<'a> {
         match compiler {
             Some(_) if !self.stat.is_file(resolved) => {}
             Some(rule) if self.compilers.on_read(rule, named, resolved, dirs) => {
-                self.hidden.checks_times |= read_text(resolved).is_none();
-                self.track_processor();
+                self.track_processor()
             }
             Some(_) => {}
             None => self.compilers.on_read_by_other(resolved, dirs),

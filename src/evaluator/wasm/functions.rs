@@ -135,7 +135,9 @@ pub(super) fn call_with_numbers(
     ty: &FuncType,
     args: &[Val],
 ) -> Result<Bytes> {
-    if let Ok(initialize) = instance.get_typed_func::<(), ()>(&mut *store, INITIALIZE)
+    // `get_typed_func` would format an error for each module that has none.
+    if let Some(initialize) = instance.get_func(&mut *store, INITIALIZE)
+        && let Ok(initialize) = initialize.typed::<(), ()>(&*store)
         && name != INITIALIZE
     {
         initialize.call(&mut *store, ())?;

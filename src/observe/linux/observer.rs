@@ -394,6 +394,9 @@ impl Observer {
                     // Without `O_CREAT`, even a truncating open depends on the file being there.
                     if !has_flag(flags, libc::O_CREAT) {
                         sink.on_access(&path, Access::Stat);
+                        if !path.exists() {
+                            return sink.on_access(&path, Access::Read);
+                        }
                     }
                     sink.on_change(&path, how);
                 }

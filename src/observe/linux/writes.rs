@@ -16,6 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::sys::files::is_open;
 use crate::observe::{Change, Interference, Opened};
@@ -46,8 +47,8 @@ struct Entry {
     removals: u32,
     /// Of directories and hard links. A file that is created counts as a write.
     creations: u32,
-    /// Whether the command sets its mode, owner or times.
-    has_own_attributes: bool,
+    /// Changes of its mode, owner or times.
+    attributes: u32,
 }
 
 impl WriteWatch {
@@ -65,15 +66,16 @@ impl WriteWatch {
                 self.expect(path, |entry| entry.creations += 1);
             }
             Change::SetAttributes | Change::SetTimes => {
-                self.expect(&followed(path), |entry| entry.has_own_attributes = true);
+                self.expect(&followed(path), |entry| entry.attributes += 1);
             }
-            Change::SetOfLink => self.expect(path, |entry| entry.has_own_attributes = true),
+            Change::SetOfLink => self.expect(path, |entry| entry.attributes += 1),
             Change::Remove | Change::RemoveDir if exists() => {
                 self.forget_dir(path);
                 self.note_open_writer(path);
                 self.expect(path, |entry| entry.removals += 1);
             }
-            Change::Rename { to } if exists() => {
+            // An attempt that fails must not be counted, or it would excuse another's change.
+            Change::Rename { to } if exists() && mount_of_parent(path) == mount_of_parent(to) => {
                 self.forget_dir(path);
                 self.forget_dir(to);
                 self.note_open_writer(to);
@@ -199,7 +201,7 @@ impl Entry {
     /// Whether the command has announced this event. It then is not expected any more.
     fn accounts_for(&mut self, event: ReadFlags) -> bool {
         let announced = if event.contains(ReadFlags::ATTRIB) {
-            return self.has_own_attributes;
+            &mut self.attributes
         } else if event.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO) {
             &mut self.writes
         } else if !event.contains(ReadFlags::CREATE) {
@@ -223,6 +225,11 @@ impl Drop for WriteWatch {
             drop(std::thread::Builder::new().spawn(move || drop(inotify)));
         }
     }
+}
+
+/// Before Linux 5.8, this is the same for all mounts.
+fn mount_of_parent(path: &Path) -> Option<u64> {
+    Some(statx(CWD, path.parent()?, AtFlags::empty(), StatxFlags::MNT_ID).ok()?.stx_mnt_id)
 }
 
 /// Follows the symlinks in the last component. Where they lead need not exist.

@@ -179,3 +179,12 @@ return write(open(words[2], O_WRONLY | O_CREAT | O_EXCL, 0644), "exported", 8) !
         self.passes("make lint")
         self.prepare("touch -d yesterday all.h")
         self.assert_fails_as_bare("make lint")
+
+    @needs("clang")
+    def test_a_precompiled_header_is_made_from_a_generated_one(self):
+        job = sh("echo 'int a;' > all.h", "clang -x c-header all.h -o all.pch")
+        self.checkout({"a.c": "", "job": job})
+        self.passes("./job")
+        self.prepare("rm all.*; sleep 1.1")
+        self.passes("./job")
+        self.prepare("clang -include-pch all.pch -c a.c")

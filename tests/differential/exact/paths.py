@@ -351,3 +351,13 @@ unsigned id = type_id<decltype(lambda)>();\n"""
         self.passes("./job")
         self.retitle()
         self.assertEqual(self.passes("./job").stdout, self.read("title"))
+
+    @needs("cc")
+    def test_a_program_outside_leads_into_the_first_checkout(self):
+        files = {"a.c": "#include <unistd.h>\nint main() { return access(DATA, 0); }\n", "data": ""}
+        self.checkout(files)
+        self.prepare('cc -DDATA=\\"$PWD/data\\" a.c -o ../app')
+        self.passes("../app")
+        self.prepare("rm data")
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("../app")

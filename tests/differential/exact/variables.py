@@ -211,3 +211,10 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
         self.checkout({"evalmesh.toml": 'variables = ["PATH", "HOME", "RUN"]\n',
                        "job": sh("CPATH=include $RUN cat title")})
         self.assertIn("CPATH", self.passes("./job").stderr)
+
+    @needs("make")
+    def test_a_variable_that_a_makefile_expands_is_not_withheld_in_silence(self):
+        self.checkout({"evalmesh.toml": 'variables = ["PATH"]\n',
+                       "Makefile": "all:\n\t@echo $(flavour)\n"})
+        self.assertNotIn("flavour", self.passes("make").stderr)
+        self.assertIn("flavour", self.passes("make", flavour="debug").stderr)

@@ -381,3 +381,14 @@ std::fs::read_to_string("conf").unwrap().parse().unwrap() }\n""",
 
         self.passes("./job", meanwhile={"written": overwrite}, TMPDIR=str(temporary))
         self.assert_fails_as_bare("./job", TMPDIR=str(temporary))
+
+    def test_an_earlier_call_of_the_command_excuses_no_other_writer(self):
+        for name, job, other in [
+            ("moved", 't=$(mktemp -p /dev/shm); mv "$t" out', "echo other > out"),
+            ("missing", "truncate -cs0 out; echo > out", "echo other > out"),
+            ("mode", "echo > out; chmod +x out", "chmod 700 out"),
+        ]:
+            with self.subTest(name):
+                self.checkout({"job": sh(job, "./pause written")}, name)
+                meanwhile = {"written": lambda line=other: self.prepare(line)}
+                self.assertIn("not cached", self.passes("./job", meanwhile=meanwhile).stderr)

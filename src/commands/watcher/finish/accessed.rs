@@ -20,8 +20,7 @@ impl Watcher<'_> {
     pub(super) fn accessed_inputs(&self) -> Result<Inputs, Unrecordable> {
         let mut inputs = Inputs::new();
         for (path, accessed) in &self.accessed {
-            let differs = || fingerprint(accessed.kind, path) != accessed.fingerprint;
-            if !self.is_own_change(path) && (self.is_disturbed(path, accessed) || differs()) {
+            if !self.is_own_change(path) && self.differs(path, accessed) {
                 return Err(Unrecordable::ChangedDuringRun(path.clone()));
             }
             inputs.extend(self.input_for(path, accessed));
@@ -38,6 +37,17 @@ impl Watcher<'_> {
         inputs.extend(self.parents_of_scratch_files());
         inputs.extend(self.ways_to_real_paths());
         Ok(inputs)
+    }
+
+    /// Whether a path is not as it was found. One `lstat` serves its version and its fingerprint.
+    fn differs(&self, path: &Path, accessed: &AccessedPath) -> bool {
+        let entry = path.symlink_metadata();
+        let now = match accessed.kind {
+            Kind::State => input::of_entry(path, &entry),
+            kind => fingerprint(kind, path),
+        };
+        let is_same_version = accessed.version.is_same(Version::of_entry(&entry));
+        now != accessed.fingerprint || !is_same_version && self.is_disturbed(path, accessed)
     }
 
     /// The kernel tells a process the real paths of its directory and its program. So no directory

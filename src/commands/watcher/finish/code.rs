@@ -1,13 +1,14 @@
 //! Finds the code of the project, and whether a part has run any. A whole command has the sources
 //! among its inputs, and searches them for the names of variables. A part has only the code.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::commands::config::part::PartKind;
-use crate::commands::key::texts::is_in_venv;
+use crate::commands::key::texts::{is_in_venv, read_searched_text};
+use crate::commands::key::variables;
 use crate::commands::watcher::{Exposure, Watcher};
 
 /// Where systems keep libraries and the programs that compilers start.
@@ -40,6 +41,22 @@ impl Watcher<'_> {
     pub(super) fn makefiles(&self) -> HashSet<PathBuf> {
         let read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
         read.filter(|(_, it)| !it.is_data).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// The variables that makefiles and build scripts ask their tools for, and that the project's
+    /// settings would withhold.
+    pub(in crate::commands::watcher) fn variables_of_scripts(&self) -> BTreeSet<String> {
+        let (project, mut names) = (&self.question.project, BTreeSet::new());
+        if project.variables.is_none() {
+            return names;
+        }
+        for path in self.makefiles().into_iter().chain(self.variable_lists()) {
+            let text = read_searched_text(&path).unwrap_or_default();
+            let withheld =
+                variables::asked_of_tool(&text).filter(|it| !project.passes(it.as_ref()));
+            names.extend(withheld.map(str::to_owned));
+        }
+        names
     }
 
     /// `false` for a whole command.
