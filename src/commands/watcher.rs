@@ -26,6 +26,7 @@ mod leftovers;
 mod locking;
 mod modes;
 pub(super) mod output;
+mod precompiled;
 mod probes;
 mod processes;
 mod reads;
@@ -58,6 +59,7 @@ use self::last_stat::LastStat;
 use self::leftovers::Leftovers;
 use self::locking::Locking;
 use self::output::Output;
+use self::precompiled::Precompiled;
 use self::processes::{Processes, UnitId, Use};
 use self::test_file::OfTestFile;
 use self::toolchain::Toolchain;
@@ -168,6 +170,7 @@ pub(super) struct Watcher<'a> {
     /// See [`repository::shared_dir`].
     shared_git_dir: Option<PathBuf>,
     compilers: Compilers<'a>,
+    precompiled: Precompiled,
     toolchain: Toolchain,
     /// See [`Self::has_only_notices`]. It is set when the output is taken.
     is_quiet_compiler: bool,
@@ -389,7 +392,9 @@ impl EventSink for Watcher<'_> {
             action,
             Untracked::Namespaces | Untracked::Unreadable | Untracked::ForeignArch
         );
-        if hides_files || reason.is_due_to_observation() || !self.processes.has_build_tool() {
+        // CMake searches `/proc` whenever a program is missing.
+        let is_build = self.processes.has_build_tool() || !self.compared.is_empty();
+        if hides_files || reason.is_due_to_observation() || !is_build {
             self.mark_unrecordable(reason);
         }
     }
@@ -455,6 +460,7 @@ impl<'a> Watcher<'a> {
             walked_git_dirs: HashSet::new(),
             shared_git_dir: repository::shared_dir(&question.dirs.workspace),
             compilers: Compilers::default(),
+            precompiled: Precompiled::default(),
             toolchain: Toolchain::System,
             is_quiet_compiler: false,
             hidden: Hidden::default(),

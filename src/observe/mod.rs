@@ -425,6 +425,11 @@ pub(crate) fn ignored_signals() -> u32 {
     system::ignored_signals()
 }
 
+/// The same for the blocked signals.
+pub(crate) fn blocked_signals() -> u32 {
+    system::blocked_signals()
+}
+
 /// The flags of personality(2), which `setarch` sets and commands inherit. Usually 0.
 pub(crate) fn personality() -> u32 {
     system::personality()

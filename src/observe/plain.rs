@@ -81,6 +81,11 @@ pub(super) fn ignored_signals() -> u32 {
     0
 }
 
+/// Likewise.
+pub(super) fn blocked_signals() -> u32 {
+    0
+}
+
 /// Only Linux has one.
 pub(super) fn personality() -> u32 {
     0

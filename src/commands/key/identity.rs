@@ -27,6 +27,7 @@ pub(crate) struct Identity {
     umask: u32,
     /// See [`observe::ignored_signals`].
     ignored_signals: u32,
+    blocked_signals: u32,
     /// It changes what `uname` says, and the layout of memory, on which sanitizers depend.
     personality: u32,
     /// The soft values of [`LIMITS`].
@@ -42,6 +43,7 @@ impl Identity {
         Self {
             umask: umask(),
             ignored_signals: observe::ignored_signals(),
+            blocked_signals: observe::blocked_signals(),
             personality: observe::personality(),
             limits: LIMITS.map(limit),
             hard_limits: LIMITS.map(hard),
@@ -56,6 +58,9 @@ impl Identity {
             if self.ignored_signals & 1 << signal != 0 {
                 variables.add_setting(&format!("ignoring {name}"), &[]);
             }
+        }
+        if self.blocked_signals != 0 {
+            variables.add_setting("blocked signals", &self.blocked_signals.to_le_bytes());
         }
         if self.personality != 0 {
             variables.add_setting("the options of setarch", &self.personality.to_le_bytes());

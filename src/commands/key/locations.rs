@@ -170,10 +170,20 @@ pub(crate) fn level_of_parent_in(text: &[u8], dirs: &BaseDirs) -> Option<usize> 
     let mut child = dirs.workspace.as_os_str().as_encoded_bytes();
     for (level, dir) in dirs.workspace.ancestors().enumerate().skip(1) {
         let path = dir.as_os_str().as_encoded_bytes();
-        if !is_deep(path) || dirs.home.as_ref().is_some_and(|home| home.starts_with(dir)) {
+        let is_home = dirs.home.as_deref() == Some(dir);
+        let holds_home = dirs.home.as_ref().is_some_and(|home| home.starts_with(dir));
+        if dir.parent().is_none() || holds_home && !is_home {
             break;
         }
         let is_named = |at: usize| {
+            // These are named for many reasons, and tools keep their files in hidden directories.
+            if is_home || !is_deep(path) {
+                let is_neighbor =
+                    matches!(text[at + path.len()..], [b'/', next, ..] if next != b'.');
+                if !is_neighbor || text[..at].last().is_some_and(u8::is_ascii_lowercase) {
+                    return false;
+                }
+            }
             let leads_on =
                 text[at..].strip_prefix(child).is_some_and(|it| !continues_file_name(it));
             !leads_on && !continues_file_name(&text[at + path.len()..])

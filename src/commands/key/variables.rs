@@ -159,12 +159,17 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
     line.split(move |c| !is_name_char(c)).filter(is_name).filter(is_read)
 }
 
-/// The names in make's `$(name)` and cargo's `rerun-if-env-changed=name`, in any case.
+/// The names, in any case, that a script of make, CMake or cargo asks its tool for.
 pub(crate) fn asked_of_tool(text: &[u8]) -> impl Iterator<Item = &str> {
-    words(text).filter(move |word| {
+    const STARTS: [&str; 9] =
+        ["$", "$(", "${", "def ", "$(origin ", "$(value ", "ENV{", "ENV ", "env-changed="];
+    let is_asked = move |word: &&[u8]| {
         let before = &text[..word.as_ptr().addr() - text.as_ptr().addr()];
-        ["$", "$(", "${", "env-changed="].iter().any(|start| before.ends_with(start.as_bytes()))
-    })
+        let is_name = !word.is_empty() && *word != b"ENV";
+        is_name && STARTS.iter().any(|start| before.ends_with(start.as_bytes()))
+    };
+    let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    words.filter(is_asked).flat_map(str::from_utf8)
 }
 
 /// The variable of which a line of a makefile asks whether it is set.
@@ -184,6 +189,12 @@ mod tests {
             let is_word = words(text.as_bytes()).any(|word| word == "size");
             assert_eq!(has_word(text.as_bytes(), "size"), is_word, "{text}");
         }
+    }
+
+    #[test]
+    fn a_script_asks_its_tool_for_names() {
+        let text = b"ifdef A\nall: $(b) $@ C\nHINTS ENV D $ENV{E}\ncargo:rerun-if-env-changed=f";
+        assert_eq!(Vec::from_iter(asked_of_tool(text)), ["A", "b", "D", "E", "f"]);
     }
 
     #[test]

@@ -39,6 +39,7 @@ use self::store::{Ending, Failure, Store};
 pub(crate) use self::test_files::FileTally;
 use self::test_files::{Member, TestFiles};
 use super::config::part::{PartKind, PartRule};
+use super::key::input;
 use super::key::question::Question;
 use super::lookup::cache::{Before, Used};
 use super::lookup::nested;
@@ -390,7 +391,14 @@ impl<'a, 'w> Parts<'a, 'w> {
         let kind = question.part_kind().unwrap_or_default();
         let unwritable = |error: std::io::Error| Unreplayable::Unwritable(error.to_string());
         let plan = manifest.plan_with(question, &self.origins)?;
-        let last_run: Vec<_> = manifest.last_run_files(question).map(|(path, _)| path).collect();
+        let mut last_run = Vec::new();
+        for (path, fingerprint) in manifest.last_run_files(question) {
+            // The rest of the command may read such a log, which a replay cannot restore.
+            if !input::is_absent(fingerprint) && input::of_state(&path) != fingerprint {
+                return Err(Unreplayable::Changed(path));
+            }
+            last_run.push(path);
+        }
         // This comes first, or the temporary files of the replay would be in listings.
         self.each_watcher(|watcher| {
             watcher.adopt(&used.inputs);

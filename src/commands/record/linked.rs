@@ -11,11 +11,12 @@ use memchr::memmem;
 use crate::commands::config::part::Part;
 use crate::commands::key::input::Input;
 use crate::commands::key::locations::Location;
-use crate::commands::key::question::{MAX_HASHED_BYTES, Question};
-use crate::commands::key::texts::MAX_SEARCHED_BYTES;
+use crate::commands::key::question::Question;
 use crate::commands::watcher::Observed;
 use crate::memo::state::BaseDirs;
 
+/// A larger file is taken for part of a toolchain.
+const MAX_SEARCHED_BYTES: u64 = 64 * 1024 * 1024;
 const SYSTEM_DIRS: [&str; 6] = ["/bin", "/etc", "/lib", "/lib64", "/nix/store", "/usr"];
 
 /// The input for the workspace, if a file of the project makes a compiler depend on its path.
@@ -40,11 +41,13 @@ pub(super) fn named_in_project(
 /// software is too large to be searched for each run.
 pub(super) fn named_outside(question: &Question, outside: &[PathBuf]) -> Option<Input> {
     let install_dirs = LazyCell::new(|| question.install_dirs());
-    let limit = if question.is_compiler() { MAX_SEARCHED_BYTES } else { MAX_HASHED_BYTES };
     let is_own_code = |path: &Path| {
         !SYSTEM_DIRS.iter().any(|dir| path.starts_with(dir))
+            && !question.dirs.portable_name(path).starts_with(b"~/.")
             && !install_dirs.iter().any(|dir| path.starts_with(dir))
-            && path.symlink_metadata().is_ok_and(|it| it.is_file() && it.len() <= limit)
+            && path
+                .symlink_metadata()
+                .is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES)
             && (starts_with(path, b"\x7fELF") || starts_with(path, b"!<arch>"))
     };
     named_in(outside.iter().filter(|it| is_thin_archive(it) || is_own_code(it)), &question.dirs)

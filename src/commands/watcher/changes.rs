@@ -113,6 +113,12 @@ impl Watcher<'_> {
         if self.kind(path) == PathKind::Ignored {
             return;
         }
+        // After this it is no longer known as a compiler's output, but its bytes live on.
+        if self.processes.traits().compiler.is_none()
+            && !matches!(change, Change::Remove | Change::Truncate)
+        {
+            self.compilers.on_read_by_other(path, &self.question.dirs);
+        }
         let unit = self.processes.add_write(path);
         let mut writers = self.writers.remove(path);
         let is_dated = self.dated.remove(path);

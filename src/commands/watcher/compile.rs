@@ -60,6 +60,8 @@ impl Given {
             unknown: rule.understood.as_ref().and_then(|it| it.first_unknown(&args, env)),
             clock_word: rule.clock_words.iter().find(is_in_args).cloned(),
             compiles_stdin: args.iter().any(|arg| arg == "-"),
+            // What it prints may be packed before anything has searched it.
+            asks_for_path: args.iter().any(|arg| arg == "-E" || arg == "-o-"),
             records_paths: has_any(&hidden.recorded_by),
             ..Self::default()
         };

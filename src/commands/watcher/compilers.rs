@@ -141,15 +141,9 @@ impl<'a> Compilers<'a> {
         }
     }
 
-    /// The files that compilers have read or written, if a call was not understood.
-    pub(super) fn files_if_unknown(&self) -> impl Iterator<Item = &PathBuf> {
-        let unknown = self.0.iter().filter(|calls| calls.given.unknown.is_some());
-        unknown.flat_map(|calls| calls.searched.iter().chain(&calls.written))
-    }
-
-    /// Whether a compiler has read a file that no compiler has written.
-    pub(super) fn has_read(&self, path: &Path) -> bool {
-        self.0.iter().any(|calls| calls.searched.contains(path))
+    /// Whether any call so far was not understood.
+    pub(super) fn has_unknown(&self) -> bool {
+        self.0.iter().any(|calls| calls.given.unknown.is_some())
     }
 
     /// Adds what follows from all calls.

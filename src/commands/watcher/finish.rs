@@ -8,7 +8,6 @@
 //! - `orders` adds the comparisons of times that a build tool made, and `updates` those by which it
 //!   replaced a file;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
-//! - `precompiled` finds the headers that hold the times of their sources;
 //! - `reports` finds the places to which a check was asked to write;
 //! - `code` finds out whether a part has run code of the project;
 //! - `recipes` says what its own generated files were made from, with `own_work`.
@@ -22,7 +21,6 @@ mod lock_files;
 mod orders;
 mod own_work;
 mod portable;
-mod precompiled;
 mod recipes;
 mod reports;
 mod updates;
@@ -177,7 +175,7 @@ impl Watcher<'_> {
             read.extend(self.possible_sources());
             left.extend(self.built_caches.lost_stamps(dirs));
         }
-        if doubt.is_some() || self.has_precompiled_header() {
+        if doubt.is_some() || self.precompiled.is_used {
             self.add_times(&mut inputs);
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));

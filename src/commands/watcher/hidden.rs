@@ -69,10 +69,12 @@ impl<'a> Watcher<'a> {
         let (compiler, dirs) = (self.processes.traits().compiler, &self.question.dirs);
         match compiler {
             Some(_) if !self.stat.is_file(resolved) => {}
-            Some(rule) if self.compilers.on_read(rule, named, resolved, dirs) => {
-                self.track_processor()
+            Some(rule) => {
+                if self.compilers.on_read(rule, named, resolved, dirs) {
+                    self.track_processor();
+                }
+                self.note_precompiled(resolved);
             }
-            Some(_) => {}
             None => self.compilers.on_read_by_other(resolved, dirs),
         }
         self.track_own_code(compiler, resolved, access);

@@ -63,7 +63,8 @@ pub(super) use self::sys::end_with_signal;
 pub(super) use self::sys::files::{is_mount_point, is_open, is_running};
 use self::sys::last_call::LastCall;
 pub(super) use self::sys::startup::{
-    ignored_signals, leads_process_group, personality, restore_startup_state, was_closed,
+    blocked_signals, ignored_signals, leads_process_group, personality, restore_startup_state,
+    was_closed,
 };
 pub(super) use self::termination::terminate_command;
 pub(crate) use self::writes::WriteWatch;

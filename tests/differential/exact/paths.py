@@ -361,3 +361,15 @@ unsigned id = type_id<decltype(lambda)>();\n"""
         self.prepare("rm data")
         self.checkout(files, "second")
         self.assert_fails_as_bare("../app")
+
+    @needs("make")
+    def test_a_path_beside_a_checkout_in_the_home_directory(self):
+        self.env["HOME"] = str(self.base)
+        for name in ["first", "deeper/second"]:
+            self.checkout({"Makefile": "out:\n\t@echo $(abspath ../data) > out\n"}, name)
+            self.assert_builds_as_bare("make", "out")
+
+    @needs("cc", "gzip")
+    def test_an_object_is_renamed_and_then_packed(self):
+        source = "#include <assert.h>\nvoid f(int a) { assert(a); }\n"
+        self.check_recipe({"a.c": source}, "b.gz", "cc -c $(CURDIR)/a.c && mv a.o b && gzip -n b")

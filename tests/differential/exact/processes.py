@@ -247,6 +247,12 @@ class Processes(Case):
     def test_the_personality_changes_the_name_of_the_machine(self):
         self.check_inherited_state("uname -m", "", "linux32")
 
+    def test_a_signal_is_blocked(self):
+        self.checkout({})
+        command = "grep -E '^SigBlk:.0+$' /proc/self/status"
+        self.passes(command)
+        self.assert_fails_as_bare(command, under="env --block-signal=USR1")
+
     @needs("setarch")
     def test_the_personality_turns_random_addresses_off(self):
         self.check_inherited_state("cat /proc/self/personality", "", "setarch -R")

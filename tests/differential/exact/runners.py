@@ -199,6 +199,17 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
         self.assertIn("rejected", self.read("build/Testing/Temporary/LastTest.log"), done)
 
     @needs("ctest")
+    def test_a_script_reads_the_log_of_a_nested_ctest(self):
+        self.checkout({
+            "job": sh("cat title", "$RUN ctest -Q", "cat Testing/Temporary/LastTest.log"),
+            "CTestTestfile.cmake": "add_test(probe cat verdict)\n",
+        })
+        for verdict in ["amber", "green", "blue", "green"]:
+            self.retitle()
+            self.write({"verdict": f"{verdict}\n"})
+            self.assertIn(verdict, self.passes("./job").stdout)
+
+    @needs("ctest")
     def test_ctest_resumes_from_a_checkpoint_only_once(self):
         self.checkout({
             ".gitignore": "/build\n",

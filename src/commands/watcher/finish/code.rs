@@ -50,12 +50,18 @@ impl Watcher<'_> {
         if project.variables.is_none() {
             return names;
         }
-        for path in self.makefiles().into_iter().chain(self.variable_lists()) {
-            let text = read_searched_text(&path).unwrap_or_default();
-            let withheld =
-                variables::asked_of_tool(&text).filter(|it| !project.passes(it.as_ref()));
-            names.extend(withheld.map(str::to_owned));
+        let is_module = |path: &&PathBuf| {
+            path.extension().is_some_and(|it| it == "cmake") || path.ends_with("CMakeLists.txt")
+        };
+        for path in self.makefiles().iter().chain(self.compared.iter().filter(is_module)) {
+            let text = read_searched_text(path).unwrap_or_default();
+            names.extend(variables::asked_of_tool(&text).map(str::to_owned));
         }
+        for list in self.variable_lists().iter().flat_map(std::fs::read) {
+            let found = variables::asked_of_tool(&list).chain(variables::upper_case_words(&list));
+            names.extend(found.map(str::to_owned));
+        }
+        names.retain(|name| !project.passes(name.as_ref()));
         names
     }
 

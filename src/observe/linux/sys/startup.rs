@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 static WAS_CLOSED: [AtomicBool; 3] = [const { AtomicBool::new(false) }; 3];
 /// See [`crate::observe::ignored_signals`].
 static IGNORED_SIGNALS: AtomicU32 = AtomicU32::new(0);
+static BLOCKED_SIGNALS: AtomicU32 = AtomicU32::new(0);
 
 /// Whether `fd` is a standard stream that was closed when this process started.
 pub(in crate::observe) fn was_closed(fd: RawFd) -> bool {
@@ -19,6 +20,10 @@ pub(in crate::observe) fn was_closed(fd: RawFd) -> bool {
 
 pub(in crate::observe) fn ignored_signals() -> u32 {
     IGNORED_SIGNALS.load(Ordering::Relaxed)
+}
+
+pub(in crate::observe) fn blocked_signals() -> u32 {
+    BLOCKED_SIGNALS.load(Ordering::Relaxed)
 }
 
 pub(in crate::observe) fn personality() -> u32 {
@@ -60,7 +65,16 @@ extern "C" fn note_startup_state() {
         // SAFETY: only reads a flag of the descriptor.
         flag.store(unsafe { libc::fcntl(fd, libc::F_GETFD) } == -1, Ordering::Relaxed);
     }
+    // SAFETY: zero is a valid set, and the kernel writes one such value.
+    let mask = unsafe {
+        let mut mask: libc::sigset_t = zeroed();
+        libc::sigprocmask(libc::SIG_BLOCK, null(), &raw mut mask);
+        mask
+    };
     for signal in 1..32 {
+        // SAFETY: it only reads the set.
+        let is_blocked = unsafe { libc::sigismember(&raw const mask, signal) } == 1;
+        BLOCKED_SIGNALS.fetch_or(u32::from(is_blocked) << signal, Ordering::Relaxed);
         // SAFETY: zero is valid for all fields, and the kernel writes one such value.
         let handler = unsafe {
             let mut action: libc::sigaction = zeroed();
