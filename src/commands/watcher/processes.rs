@@ -301,6 +301,12 @@ impl<'a> Processes<'a> {
         changers.flat_map(|it| self.ancestors(*it)).any(|it| it == unit)
     }
 
+    /// Whether only a job and then its tool have changed a path, as when ninja removes a `.d` file.
+    pub(super) fn is_taken_by_tool(&self, path: &Path, job: UnitId) -> bool {
+        let change = self.last_changes.get(path);
+        change.is_some_and(|it| it.earlier == [job] && Some(it.unit) == self.units[job].parent)
+    }
+
     /// The tool with a cache that the current process is, or for which it builds.
     pub(super) fn working_for(&self) -> Option<UnitId> {
         let mut units = self.ancestors(self.unit()).take_while(|it| !self.units[*it].is_test);

@@ -371,5 +371,6 @@ unsigned id = type_id<decltype(lambda)>();\n"""
 
     @needs("cc", "gzip")
     def test_an_object_is_renamed_and_then_packed(self):
-        source = "#include <assert.h>\nvoid f(int a) { assert(a); }\n"
-        self.check_recipe({"a.c": source}, "b.gz", "cc -c $(CURDIR)/a.c && mv a.o b && gzip -n b")
+        source = "#include <assert.h>\nint main(int count, char **args) { assert(count); }\n"
+        recipe = "@cc $(CURDIR)/a.c -o a && mv a b && gzip -n b"
+        self.check_recipe({"a.c": source}, "b.gz", recipe, "--no-parts")

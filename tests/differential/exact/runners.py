@@ -310,3 +310,16 @@ assert_eq!(std::fs::read_dir("target/plugins").unwrap().count(), 1) }\n"""}))
         self.passes("cargo test")
         self.prepare("rm target/plugins/one")
         self.assert_fails_as_bare("cargo test")
+
+    @needs("cargo", "cargo-nextest")
+    def test_nextest_repeats_the_failures_of_its_last_run(self):
+        self.checkout(crate({
+            "src/lib.rs": '#[test] fn probe() { std::fs::read("data").unwrap(); }\n', "data": "",
+            "../home/.config/nextest/config.toml":
+                "[experimental]\nrecord = true\n[record]\nenabled = true\n",
+        }))
+        self.env["HOME"] = str(self.base / "home")
+        self.prepare("cargo nextest run && rm data")
+        self.passes("cargo nextest run -R latest")
+        self.bare("cargo nextest run")
+        self.assert_fails_as_bare("cargo nextest run -R latest")

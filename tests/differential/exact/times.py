@@ -174,3 +174,24 @@ class Times(Case):
         self.assertTrue(self.passes("make test").is_replayed)
         self.outdate("out", "in")
         self.assert_fails_as_bare("make test")
+
+    @needs("ninja")
+    def test_a_source_is_newer_than_the_log_of_ninja(self):
+        rules = "rule copy\n command = cp in out\nbuild out: copy in\n"
+        self.checkout({"in": "", "build.ninja": rules})
+        self.passes("ninja")
+        self.assertIn("no work", self.passes("ninja").stdout)
+        self.outdate(".ninja_log", "in")
+        self.outdate("in", "out")
+        self.assertIn("cp in out", self.passes("ninja").stdout)
+
+    @needs("ninja", "cc", "x86-64")
+    def test_a_restored_object_keeps_its_origin_when_ninja_takes_its_dependencies(self):
+        self.checkout({"a.c": "", "build.ninja": (
+            "rule cc\n command = cat title; cc -MD -c a.c\n deps = gcc\n depfile = a.d\n"
+            "build a.o: cc a.c\n")})
+        self.passes("ninja")
+        self.prepare("rm a.o .ninja_*")
+        self.retitle()
+        self.assertEqual(self.passes("ninja").cached_parts, 1)
+        self.assertNotIn("this directory only", self.passes("ninja").stderr)

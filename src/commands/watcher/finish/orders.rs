@@ -8,9 +8,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use crate::commands::config::profile::Targets;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs};
 use crate::commands::watcher::Watcher;
+use crate::commands::watcher::processes::{Tool, Use};
 use crate::commands::workspace::origins::Origin;
 
 /// What lies here belongs to the system, and is no target of a project's build.
@@ -30,9 +32,30 @@ impl Watcher<'_> {
         targets.extend(timed.iter().filter(|(_, path)| self.is_built(path)));
         targets.sort_unstable();
         let mut orders = self.none_newer(&timed, &targets);
+        orders.extend(self.none_newer(&timed, &self.logs_of_tools()));
         let of_generator = self.orders_for_generator().into_iter();
         orders.extend(of_generator.map(|order| (order, input::of_order(false))));
         orders
+    }
+
+    /// The files in which a tool such as ninja may have noted when its jobs ran, oldest first. It
+    /// runs a job again if a source is newer than that, whatever the time of the target.
+    fn logs_of_tools(&self) -> Vec<Timed<'_>> {
+        let has_log =
+            |tool: &Tool<'_>| tool.build.tracks_commands && tool.build.targets == Targets::Anywhere;
+        let tools = self.processes.units.iter().filter(|it| it.tool.as_ref().is_some_and(has_log));
+        let mut logs = BTreeSet::new();
+        for used in tools.flat_map(|tool| &tool.uses) {
+            if let Use::Path(path) = used
+                && path.starts_with(&self.question.dirs.workspace)
+                && !self.is_timed_script(path)
+                && let Some(time) = self.accessed.get(&**path).and_then(|it| it.modified)
+                && self.files_by_git().is_none_or(|files| files.get(&**path) != Some(&true))
+            {
+                logs.insert((time, &**path));
+            }
+        }
+        logs.into_iter().collect()
     }
 
     /// The files that the command used as it found them, and then changed or removed.

@@ -91,7 +91,11 @@ impl Watcher<'_> {
     fn has_lost_source(&self, unit: UnitId) -> bool {
         let units = &self.processes.units;
         let is_lost = |used: &Use| match used {
-            Use::Path(path) => self.processes.is_changed_since(path, unit) && !path.is_dir(),
+            Use::Path(path) => {
+                self.processes.is_changed_since(path, unit)
+                    && !path.is_dir()
+                    && !(self.is_new(path) && self.processes.is_taken_by_tool(path, unit))
+            }
             _ => false,
         };
         units[unit].tool.is_none()
