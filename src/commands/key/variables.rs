@@ -159,7 +159,7 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
     line.split(move |c| !is_name_char(c)).filter(is_name).filter(is_read)
 }
 
-/// The names, in any case, that a script of make, CMake or cargo asks its tool for.
+/// The names, in any case, that a script of `make`, `cmake` or `cargo` asks its tool for.
 pub(crate) fn asked_of_tool(text: &[u8]) -> impl Iterator<Item = &str> {
     const STARTS: [&str; 9] =
         ["$", "$(", "${", "def ", "$(origin ", "$(value ", "ENV{", "ENV ", "env-changed="];
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn a_script_asks_its_tool_for_names() {
         let text = b"ifdef A\nall: $(b) $@ C\nHINTS ENV D $ENV{E}\ncargo:rerun-if-env-changed=f";
-        assert_eq!(Vec::from_iter(asked_of_tool(text)), ["A", "b", "D", "E", "f"]);
+        assert_eq!(asked_of_tool(text).collect::<Vec<_>>(), ["A", "b", "D", "E", "f"]);
     }
 
     #[test]
