@@ -259,7 +259,10 @@ mod tests {
         let dirs = BaseDirs { workspace: "/srv/ci/one/app".into(), home: Some("/me".into()) };
         let texts = ["/srv/ci/one/app/a.c", "/srv/ci/one/app-data", "/srv/ci/two", "/srv/other"];
         let levels = texts.map(|text| level_of_parent_in(text.as_bytes(), &dirs));
-        assert_eq!(levels, [None, Some(1), Some(2), None]);
+        assert_eq!(levels, [None, Some(1), Some(2), Some(3)]);
+        for by_chance in ["/srv", "/srv/.tool/a", "lib/srv/a"] {
+            assert_eq!(level_of_parent_in(by_chance.as_bytes(), &dirs), None, "{by_chance}");
+        }
     }
 
     fn marked(text: &str) -> String {
