@@ -53,6 +53,8 @@ pub(crate) enum TrustCall {
     Setting,
     /// Whether any answer to this question has a signed retraction. This node need not hold it.
     HasRetraction(ContentId),
+    /// When the accepted record was made. The record itself may list thousands of inputs.
+    AcceptedTime(ContentId, Option<Accept>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +72,20 @@ pub(crate) enum TrustResponse {
     UnknownLabels(Vec<Label>),
     AnyRetracted(bool),
     Setting(Accept),
+    Time(Option<AnswerTime>),
+}
+
+/// The digest of a record's answer, with [`Record::made_at`].
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AnswerTime {
+    pub(crate) answer: Digest,
+    pub(crate) made_at: u64,
+}
+
+impl AnswerTime {
+    pub(crate) fn of(record: &Record) -> Self {
+        Self { answer: record.answer(), made_at: record.made_at() }
+    }
 }
 
 /// Who has made a record, and under which label.
@@ -136,6 +152,10 @@ impl Node {
             TrustCall::AcceptedRecord(id, accept) => {
                 let record = self.accepted_record(id, or_default(accept)).await?;
                 TrustResponse::Record(record.map(Box::new))
+            }
+            TrustCall::AcceptedTime(id, accept) => {
+                let record = self.accepted_record(id, or_default(accept)).await?;
+                TrustResponse::Time(record.as_ref().map(AnswerTime::of))
             }
             #[cfg(feature = "net")]
             TrustCall::Invite { label, uses, lifetime, member_for } => {

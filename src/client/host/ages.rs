@@ -8,6 +8,7 @@ use crate::eval::Answer;
 use crate::id::{ContentId, Digest};
 use crate::node::Node;
 use crate::node::control::{ClientError, calls};
+use crate::node::trust::AnswerTime;
 use crate::record::Record;
 use crate::request::{Accept, Terms};
 use crate::simulated;
@@ -28,16 +29,23 @@ impl Host {
 
     /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
     pub(crate) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
-        if self.settings.max_age.is_none() {
-            return Ok(true);
-        }
+        let Some(max_age) = self.settings.max_age else { return Ok(true) };
         for _ in 0..MAX_POLLS {
-            if let Some(record) = self.record_of(id).await? {
-                return Ok(self.is_recent(&record) && record.answer() == answer);
+            if let Some(found) = self.answer_time(id).await? {
+                let age = Record::age_since(found.made_at, self.now());
+                return Ok(found.answer == answer && age.is_some_and(|age| age <= max_age));
             }
             self.wait_for_record().await?;
         }
         Ok(false)
+    }
+
+    /// An older node sends the whole record for this.
+    async fn answer_time(&self, id: ContentId) -> Result<Option<AnswerTime>, EvalError> {
+        match self.call_if_known(calls::accepted_time(id, self.accepted())).await? {
+            Some(found) => Ok(found),
+            None => Ok(self.record_of(id).await?.as_ref().map(AnswerTime::of)),
+        }
     }
 
     /// Whether this node has an answer to question `id` that is within [`Self::max_age`].

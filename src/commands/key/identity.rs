@@ -94,9 +94,10 @@ pub(crate) fn is_new_mode(mode: u32) -> bool {
 /// The default ACL of a directory, which takes the place of the umask there.
 #[cfg(target_os = "linux")]
 pub(super) fn default_acl(dir: &std::path::Path) -> Option<Vec<u8>> {
-    // The system's limit on an attribute.
-    let mut acl = vec![0; 64 * 1024];
-    let len = rustix::fs::getxattr(dir, "system.posix_acl_default", &mut acl[..]).ok()?;
+    let read = |into: &mut [u8]| rustix::fs::getxattr(dir, "system.posix_acl_default", into).ok();
+    // An empty buffer asks for the length. Usually there is no such attribute.
+    let mut acl = vec![0; read(&mut [])?];
+    let len = read(&mut acl)?;
     acl.truncate(len);
     Some(acl)
 }

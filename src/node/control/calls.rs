@@ -32,7 +32,7 @@ use crate::node::fleet::machines::Machine;
 use crate::node::forget::CallResults;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{Items, StreamCall, StreamResponse};
-use crate::node::trust::{OwnLabels, PartAnswer, Producer, TrustCall, TrustResponse};
+use crate::node::trust::{AnswerTime, OwnLabels, PartAnswer, Producer, TrustCall, TrustResponse};
 use crate::node::{Copies, Forget};
 use crate::placement::{Offer, Place, Report};
 use crate::record::{Evaluated, Record};
@@ -223,6 +223,10 @@ pub(crate) fn clear_refutations(subjects: Vec<Subject>) -> Typed<()> {
 
 pub(crate) fn accepted_record(id: ContentId, accept: Option<Accept>) -> Typed<Option<Record>> {
     trust!(TrustCall::AcceptedRecord(id, accept), TrustResponse::Record(it) => it.map(|it| *it))
+}
+
+pub(crate) fn accepted_time(id: ContentId, accept: Option<Accept>) -> Typed<Option<AnswerTime>> {
+    trust!(TrustCall::AcceptedTime(id, accept), TrustResponse::Time(time) => time)
 }
 
 pub(crate) fn invite_labelled(

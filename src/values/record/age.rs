@@ -24,7 +24,11 @@ impl Record {
     /// How old the record is at `now`. `None` if its time is not believable: it is in the future by
     /// more than clocks may differ, so the record may have any age.
     pub(crate) fn age(&self, now: u64) -> Option<Duration> {
-        let made_at = self.made_at();
+        Self::age_since(self.made_at(), now)
+    }
+
+    /// The same for a record of which only [`Self::made_at`] is known.
+    pub(crate) fn age_since(made_at: u64, now: u64) -> Option<Duration> {
         let is_believable = made_at <= now.saturating_add(MAX_CLOCK_DIFFERENCE);
         is_believable.then(|| Duration::from_micros(now.saturating_sub(made_at)))
     }
