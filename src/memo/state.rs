@@ -123,7 +123,11 @@ pub(crate) fn blocked() -> Digest {
 
 /// The fingerprint of the error with which `lstat` failed.
 pub(crate) fn of_failure(error: &io::Error) -> Digest {
-    if error.kind() == io::ErrorKind::NotADirectory { blocked() } else { of_error(error) }
+    match error.kind() {
+        io::ErrorKind::NotFound => absent(),
+        io::ErrorKind::NotADirectory => blocked(),
+        _ => of_error(error),
+    }
 }
 
 /// Fingerprints whether there is something at a path.

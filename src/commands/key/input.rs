@@ -324,7 +324,7 @@ const PREFIXES: [(Kind, &str); 10] = [
 pub(crate) fn fingerprints(inputs: &[&Input], dirs: &BaseDirs) -> Vec<Digest> {
     const MIN_PER_THREAD: usize = 1000;
     const MAX_THREADS: usize = 4;
-    let of = |inputs: &[&Input]| inputs.iter().map(|it| it.fingerprint(dirs)).collect::<Vec<_>>();
+    let of = |inputs: &[&Input]| fingerprints_in_order(inputs, dirs);
     let mut parts = inputs.chunks(inputs.len().div_ceil(MAX_THREADS).max(MIN_PER_THREAD));
     let first = parts.next().unwrap_or_default();
     std::thread::scope(|scope| {
@@ -336,6 +336,27 @@ pub(crate) fn fingerprints(inputs: &[&Input], dirs: &BaseDirs) -> Vec<Digest> {
         });
         of(first).into_iter().chain(rest).collect()
     })
+}
+
+/// Inputs are sorted, and many lie below a missing directory, as when the loader searches for a
+/// library. Those need no `lstat`.
+fn fingerprints_in_order(inputs: &[&Input], dirs: &BaseDirs) -> Vec<Digest> {
+    let mut missing: Option<PathBuf> = None;
+    let of = |input: &&Input| {
+        if input.kind != Kind::Existence {
+            return input.fingerprint(dirs);
+        }
+        let path = dirs.path(&input.name);
+        let rest =
+            |dir: &PathBuf| path.as_os_str().as_bytes().strip_prefix(dir.as_os_str().as_bytes());
+        if missing.as_ref().and_then(rest).is_some_and(|rest| rest.starts_with(b"/")) {
+            return state::absent();
+        }
+        let fingerprint = state::of_existence(&path);
+        missing = (fingerprint == state::absent()).then_some(path);
+        fingerprint
+    };
+    inputs.iter().map(of).collect()
 }
 
 pub(crate) fn of_order(is_source_newer: bool) -> Digest {
@@ -527,6 +548,18 @@ fn width(stream: BorrowedFd<'_>) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_directory_stands_only_for_the_paths_below_it() {
+        let workspace = tempfile::tempdir().unwrap();
+        fs::write(workspace.path().join("lib2"), "").unwrap();
+        let dirs = BaseDirs::new(workspace.path());
+        let inputs = ["lib", "lib/a", "lib2", "lib2/a"].map(|it| Input::new(Kind::Existence, it));
+        assert_eq!(
+            fingerprints(&inputs.each_ref(), &dirs),
+            [state::absent(), state::absent(), state::present(), state::blocked()]
+        );
+    }
 
     #[test]
     fn only_inputs_near_the_workspace_have_a_relative_alias() {

@@ -3,10 +3,11 @@
 //! The reply has the exit status, standard output and error, and two files: the [`Manifest`], and
 //! the data of all files that the command wrote.
 
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::io;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -321,14 +322,14 @@ impl Manifest {
         question: &'a Question,
         history: &History,
     ) -> Result<Plan<'a>, Unreplayable> {
-        let origins = if self.changes.is_empty() { Origins::default() } else { history.origins() };
-        self.plan_with(question, &origins)
+        // The origins grow with the project, and most hits need none.
+        self.plan_with(question, &LazyCell::new(|| history.origins()))
     }
 
     pub(crate) fn plan_with<'a>(
         &'a self,
         question: &'a Question,
-        origins: &Origins,
+        origins: &dyn Deref<Target = Origins>,
     ) -> Result<Plan<'a>, Unreplayable> {
         let profiles = question.project.profiles();
         let plan =

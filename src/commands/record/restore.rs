@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
+use std::ops::Deref;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -58,14 +59,15 @@ pub(crate) struct Staged<'a> {
 
 impl<'a> Plan<'a> {
     /// Fails if the changes would violate the module's invariant, or a parent directory is missing.
+    /// `origins` is dereferenced only for a file that is neither as found nor as left.
     pub(crate) fn new(
         changes: &'a [Change],
         dirs: &'a BaseDirs,
-        origins: &Origins,
+        origins: &dyn Deref<Target = Origins>,
         profiles: Profiles<'_>,
         is_compiled: bool,
     ) -> Result<Self, Unreplayable> {
-        let (workspace, mut staleness) = (&dirs.workspace, Staleness::new(origins, dirs));
+        let (workspace, mut staleness) = (&dirs.workspace, None);
         let mut plan = Self {
             workspace,
             pending: BTreeMap::new(),
@@ -104,6 +106,7 @@ impl<'a> Plan<'a> {
                     if is_lock_file || !is_generated(&path, &change.entry, origins) {
                         return Err(Unreplayable::Changed(name_of(change)));
                     }
+                    let staleness = staleness.get_or_insert_with(|| Staleness::new(origins, dirs));
                     if staleness.is_kept(&path, profiles) {
                         return Err(Unreplayable::Kept(name_of(change)));
                     }
@@ -440,7 +443,7 @@ mod tests {
             Plan::new(
                 changes,
                 &BaseDirs::new(workspace.path()),
-                &Origins::default(),
+                &&Origins::default(),
                 Profiles(&[]),
                 false,
             )
