@@ -160,13 +160,10 @@ fn variables_in(text: &str) -> BTreeSet<String> {
         let exported = line.strip_prefix("export ").filter(|name| assigned.contains(name));
         let named = [variables::tested_in(line), defaulted, exported].into_iter().flatten();
         found.extend(read.chain(named.filter(is_name)).map(str::to_owned));
-        let package = line.strip_prefix("find_package(").and_then(|it| it.split([' ', ')']).next());
-        if let Some(package) = package.filter(is_name) {
-            found.extend(["DIR", "ROOT"].map(|suffix| format!("{package}_{suffix}")));
-        }
         let target = line.split_once('=').map(|(name, _)| name.trim_end_matches([' ', '\t', ':']));
         assigned.extend(target);
     }
+    found.extend(variables::of_packages(text.as_bytes()));
     found
 }
 
@@ -183,7 +180,7 @@ mod tests {
             ("MODE=a\nexport MODE", "MODE"),
             ("echo $V", "V"),
             ("prefix ?= /usr", "prefix"),
-            ("find_package(Foo QUIET)", "Foo_DIR Foo_ROOT"),
+            ("FIND_PACKAGE (Foo QUIET)", "FOO_ROOT Foo_DIR Foo_ROOT"),
         ] {
             assert_eq!(Vec::from_iter(variables_in(text)).join(" "), expected, "{text}");
         }

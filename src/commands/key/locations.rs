@@ -92,14 +92,7 @@ pub(crate) fn spells_workspace_from_home(text: &[u8], dirs: &BaseDirs) -> bool {
 /// Those among the workspace and its parents that a text names by themselves, and not only on the
 /// way to something in them. Settings have such paths to say where they apply.
 pub(crate) fn named_parents(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
-    let is_named = |path: &[u8]| {
-        memchr::memmem::find_iter(text, path).any(|at| {
-            let rest = &text[at + path.len()..];
-            let rest = rest.strip_prefix(b"/").unwrap_or(rest);
-            !ends_with_file_name(&text[..at])
-                && (!continues_file_name(rest) || rest.starts_with(b".git"))
-        })
-    };
+    let is_named = |path: &[u8]| names_by_itself(text, path);
     let mut named = Vec::new();
     for dir in dirs.workspace.ancestors().filter(|dir| dir.parent().is_some()) {
         let path = dir.as_os_str().as_encoded_bytes();
@@ -108,6 +101,16 @@ pub(crate) fn named_parents(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
         }
     }
     named
+}
+
+/// Whether a text has a directory's path other than on the way to something in it.
+pub(crate) fn names_by_itself(text: &[u8], path: &[u8]) -> bool {
+    memchr::memmem::find_iter(text, path).any(|at| {
+        let rest = &text[at + path.len()..];
+        let rest = rest.strip_prefix(b"/").unwrap_or(rest);
+        !ends_with_file_name(&text[..at])
+            && (!continues_file_name(rest) || rest.starts_with(b".git"))
+    })
 }
 
 /// The ways in which tools spell a directory below the home directory.
@@ -221,7 +224,7 @@ fn ends_with_file_name(text: &[u8]) -> bool {
 }
 
 /// Whether `text` starts with more of a file name. Dots alone are punctuation: `Built in /app.`
-fn continues_file_name(text: &[u8]) -> bool {
+pub(crate) fn continues_file_name(text: &[u8]) -> bool {
     text.iter().copied().find(|byte| *byte != b'.').is_some_and(is_name_byte)
 }
 

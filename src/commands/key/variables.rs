@@ -161,8 +161,8 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
 
 /// The names, in any case, that a script of `make`, `cmake` or `cargo` asks its tool for.
 pub(crate) fn asked_of_tool(text: &[u8]) -> impl Iterator<Item = &str> {
-    const STARTS: [&str; 9] =
-        ["$", "$(", "${", "def ", "$(origin ", "$(value ", "ENV{", "ENV ", "env-changed="];
+    const STARTS: [&str; 10] =
+        ["$", "$(", "${", "def ", "$(origin ", "$(value ", "ENV{", "env{", "ENV ", "env-changed="];
     let is_asked = move |word: &&[u8]| {
         let before = &text[..word.as_ptr().addr() - text.as_ptr().addr()];
         let is_name = !word.is_empty() && *word != b"ENV";
@@ -170,6 +170,15 @@ pub(crate) fn asked_of_tool(text: &[u8]) -> impl Iterator<Item = &str> {
     };
     let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
     words.filter(is_asked).flat_map(str::from_utf8)
+}
+
+/// The variables by which `find_package` of `cmake` looks for the packages that a text names.
+pub(crate) fn of_packages(text: &[u8]) -> impl Iterator<Item = String> {
+    let pairs = words(text).zip(words(text).skip(1));
+    let packages = pairs.filter(|(call, _)| call.eq_ignore_ascii_case("find_package"));
+    packages.flat_map(|(_, name)| {
+        [format!("{name}_DIR"), format!("{name}_ROOT"), format!("{}_ROOT", name.to_uppercase())]
+    })
 }
 
 /// The variable of which a line of a makefile asks whether it is set.

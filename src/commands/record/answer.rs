@@ -62,6 +62,8 @@ pub(crate) struct Manifest {
     changes: Vec<Change>,
     /// What the changed files were made from.
     recipes: Recipes,
+    /// The portable names of [`Observed::unread_prerequisites`].
+    unread_prerequisites: Option<Vec<Vec<u8>>>,
     /// Files in caches that tell later runs how this one ended, each with its fingerprint.
     last_run_files: Vec<(Bytes, Digest)>,
     pub(crate) doubt: Option<Doubt>,
@@ -151,6 +153,9 @@ impl Answer {
             pieces: printed.pieces,
             changes,
             recipes: recipes.built,
+            unread_prerequisites: observed
+                .unread_prerequisites
+                .map(|paths| paths.iter().map(|it| dirs.portable_name(it)).collect()),
             last_run_files: observed.last_run_files.iter().map(with_state).collect(),
             doubt: observed.doubt.clone(),
             cost,
@@ -414,6 +419,9 @@ impl Manifest {
     /// Whether a build tool made all files, and would leave them alone: none is older than one of
     /// its sources.
     fn is_up_to_date(&self, plan: &Plan<'_>, question: &Question) -> bool {
+        let Some(unread) = &self.unread_prerequisites else { return false };
+        let newest_unread =
+            unread.iter().filter_map(|name| input::modified(&question.dirs.path(name))).max();
         let time_of = |(input, _): &(Input, Digest)| {
             (input.kind == Kind::State)
                 .then(|| input::modified(&question.dirs.path(&input.name)))?
@@ -423,7 +431,8 @@ impl Manifest {
             let (Some(Origin::Built(recipe)), built) = (file.origin, input::modified(path)) else {
                 return false;
             };
-            self.recipes.sources_of(recipe).all(|(index, _)| times[index as usize] <= built)
+            newest_unread <= built
+                && self.recipes.sources_of(recipe).all(|(index, _)| times[index as usize] <= built)
         })
     }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use foldhash::fast::RandomState;
 use memchr::memmem;
 
+use super::composed::Composed;
 use super::linked;
 use super::secrets::{self, MIN_VALUE_LEN};
 use crate::commands::config::part::{PartKind, PartRule};
@@ -73,6 +74,8 @@ pub(crate) fn find(
     let (mut found, mut for_replay) = (BTreeSet::new(), BTreeSet::new());
     if !is_message(question, printed) {
         for_replay.extend(printed_locations.iter().copied().map(Input::location));
+    }
+    if !question.is_compiler() {
         let levels =
             printed.streams.iter().filter_map(|it| locations::level_of_parent_in(it, dirs));
         for_replay.extend(levels.map(Input::parent));
@@ -114,7 +117,8 @@ pub(crate) fn find(
             names.add_variables(&observed.served_code);
             names.add_variables_of_tools(&observed.variable_lists);
             found.extend(names.add_read_files(observed, &printed_locations));
-            found.extend(named_outside(&observed.read_outside, dirs));
+            found.extend(named_outside(&observed.read_outside, dirs, &mut names.composed));
+            found.extend(names.composed.leads_back().then(|| Input::location(Location::Workspace)));
             if question.part.is_some() {
                 names.add_scripts(&observed.read_outside);
             }
@@ -213,6 +217,7 @@ struct Names<'a> {
     question: &'a Question,
     measuring_words: &'a [String],
     variables: BTreeSet<String>,
+    composed: Composed<'a>,
     /// The name of the workspace, until it is found in an argument or in a file of the project.
     unexplained_name: Option<&'a [u8]>,
     /// The probed files that nothing has named so far, by the longest word in their names.
@@ -230,7 +235,8 @@ impl<'a> Names<'a> {
         let measuring_words = &observed.measuring_words;
         let name = question.dirs.workspace.file_name().map(OsStr::as_encoded_bytes);
         let unexplained_name = name.filter(|name| name.len() >= MIN_WORKSPACE_NAME_LEN);
-        Self { question, measuring_words, variables: BTreeSet::new(), unexplained_name, probed }
+        let (variables, composed) = (BTreeSet::new(), Composed::new(&question.dirs));
+        Self { question, measuring_words, variables, composed, unexplained_name, probed }
     }
 
     /// Searches the project's files that the command read. Returns the inputs that are no names.
@@ -291,7 +297,14 @@ impl<'a> Names<'a> {
         let profiles = self.question.project.profiles();
         for (name, value) in &self.question.env {
             let value = value.as_encoded_bytes();
-            if value.contains(&b'$') && !profiles.is_ambient(&name.to_string_lossy()) {
+            if profiles.is_ambient(&name.to_string_lossy()) {
+                continue;
+            }
+            // `spells_workspace` knows the ways from the home directory.
+            if name != "HOME" {
+                self.composed.add(value);
+            }
+            if value.contains(&b'$') {
                 self.add_variables(value);
             }
         }
@@ -325,6 +338,7 @@ impl<'a> Names<'a> {
     fn add_text(&mut self, dir: &Path, text: &[u8]) -> Option<Input> {
         self.unexplained_name.take_if(|name| has_word(text, name));
         self.add_variables(text);
+        self.composed.add(text);
         let is_spelled = locations::spells_workspace(text, dir, &self.question.dirs);
         (is_spelled || asks_for_folder_name(text)).then(|| Input::location(Location::Workspace))
     }
@@ -383,13 +397,18 @@ impl<'a> Names<'a> {
 ///
 /// One that names this checkout, as an editable install does, leads here from the others too. And
 /// settings may apply to another checkout only, as those of `rustup override` do.
-fn named_outside(files: &[PathBuf], dirs: &BaseDirs) -> Vec<Input> {
+fn named_outside(files: &[PathBuf], dirs: &BaseDirs, composed: &mut Composed<'_>) -> Vec<Input> {
     let mut found = Vec::new();
     for path in files {
         let Some(text) = read_searched_text(path) else { continue };
-        let is_named =
-            locations::split(&text, dirs).iter().any(|it| it.1 == Some(Location::Workspace));
-        if is_named || locations::spells_workspace_from_home(&text, dirs) {
+        let pieces = locations::split(&text, dirs);
+        let names = |location| pieces.iter().any(|it| it.1 == Some(location));
+        // `/etc/passwd` names every home directory, and manuals name `/root` and `/tmp`.
+        if !path.starts_with("/etc") && !path.starts_with("/usr") {
+            composed.add_outside(path, &text);
+            found.extend(names(Location::Home).then(|| Input::location(Location::Home)));
+        }
+        if names(Location::Workspace) || locations::spells_workspace_from_home(&text, dirs) {
             found.push(Input::location(Location::Workspace));
         }
         let is_installed = path.starts_with("/usr/lib") || path.starts_with("/usr/share");

@@ -1,6 +1,7 @@
 //! Turns an observed run into an answer, and an answer back into output and files.
 
 pub(super) mod answer;
+mod composed;
 pub(super) mod files;
 mod linked;
 pub(super) mod mentions;

@@ -7,6 +7,7 @@
 //! - `generators` finds out whether a generated build script is current;
 //! - `orders` adds the comparisons of times that a build tool made, and `updates` those by which it
 //!   replaced a file;
+//! - `skipping` says whether it would leave its files alone in a second run;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
 //! - `reports` finds the places to which a check was asked to write;
 //! - `code` finds out whether a part has run code of the project;
@@ -23,6 +24,7 @@ mod own_work;
 mod portable;
 mod recipes;
 mod reports;
+mod skipping;
 mod updates;
 mod written;
 
@@ -58,6 +60,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) if_failed: Inputs,
     /// The orders of times for which a build tool has replaced its targets.
     pub(in crate::commands) updates: Vec<Input>,
+    /// See [`Watcher::unread_prerequisites`].
+    pub(in crate::commands) unread_prerequisites: Option<Vec<PathBuf>>,
     /// What the outputs of its compilers depend on, although no search of them may show it.
     pub(in crate::commands) hidden: Inputs,
     /// Whether these outputs were made for more than a check.
@@ -76,13 +80,13 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) read: Vec<(PathBuf, bool)>,
     /// Those among them that were read only as makefiles.
     pub(in crate::commands) makefiles: HashSet<PathBuf>,
-    /// The other files whose content counts, except downloads.
+    /// The other files whose content counts, except downloaded packages.
     pub(in crate::commands) read_outside: Vec<PathBuf>,
     /// The texts that it read from files which it then changed or removed.
     pub(in crate::commands) former_texts: FormerTexts,
     /// The code and the settings that a test file has got from its runner.
     pub(in crate::commands) served_code: Vec<u8>,
-    /// The files in which its build tools have noted the variables that their jobs read.
+    /// The files in which its build tools have noted their jobs, or the variables that those read.
     pub(in crate::commands) variable_lists: Vec<PathBuf>,
     /// The portable names of the paths that a test file has made and removed again.
     pub(in crate::commands) temporary_paths: Vec<bytes::Bytes>,
@@ -180,9 +184,9 @@ impl Watcher<'_> {
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
         self.compilers.search_piped(&self.question.argv, &own);
-        let (inside, mut read_outside): (Vec<_>, _) =
+        let unread_prerequisites = self.unread_prerequisites(&changes, &read);
+        let (inside, outside): (Vec<_>, _) =
             read.into_iter().partition(|path| path.starts_with(&dirs.workspace));
-        read_outside.retain(|path| !self.rules.is_download(path));
         let mut hidden = std::mem::take(&mut self.hidden);
         self.compilers.add_hidden(self.question, &mut hidden);
         let always_runs = self.processes.always_runs.take().or(hidden.clock_word.take());
@@ -200,12 +204,13 @@ impl Watcher<'_> {
             tool_variables: self.tool_variables(),
             outputs: self.outputs(),
             logs: self.logs(&written),
+            unread_prerequisites,
+            variable_lists: [self.variable_lists(), self.relocated_scripts(&inside)].concat(),
             read: self.searched_files(inside),
             makefiles: self.makefiles(),
-            read_outside,
+            read_outside: self.searched_outside(outside),
             former_texts: std::mem::take(&mut self.former_texts),
             served_code: std::mem::take(&mut self.of_test_file.served_code),
-            variable_lists: self.variable_lists(),
             temporary_paths,
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),

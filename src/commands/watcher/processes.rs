@@ -385,7 +385,11 @@ impl<'a> Processes<'a> {
                 Some(format!("the alias {alias}"))
             });
             self.always_runs = self.always_runs.take().or(found);
-            traits.overwrites_outputs |= profile.overwrites_outputs;
+            // Outside of a build, a generator's script leaves a file alone if it has the content.
+            let is_script = profile.compares_times
+                && self.innermost_tool(unit).is_none()
+                && own_args.iter().any(|it| it == "-E" || it.starts_with("-P"));
+            traits.overwrites_outputs |= profile.overwrites_outputs && !is_script;
             if find_option(&profile.git_matters, own_args).is_none() {
                 traits.git = traits.git.max(profile.git);
             }

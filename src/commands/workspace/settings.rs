@@ -4,7 +4,7 @@
 //! a build script or macro reads without saying so. A file counts as current only if the variables
 //! that may have affected it are as they were.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -23,6 +23,8 @@ const SCHEDULING: [&str; 4] = ["_", "OLDPWD", "SHLVL", "PATH"];
 /// Finds the variables that make the files of recipes outdated.
 pub(crate) struct Settings<'a> {
     question: &'a Question,
+    /// The files that are build scripts whatever their names.
+    included: HashSet<&'a Path>,
     /// The words of each build script that was read.
     words: HashMap<PathBuf, BTreeSet<String>>,
     /// The variables that have changed since code of the project ran in a job, each with a file
@@ -31,8 +33,8 @@ pub(crate) struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
-    pub(crate) fn new(question: &'a Question) -> Self {
-        Self { question, words: HashMap::new(), suspects: BTreeMap::new() }
+    pub(crate) fn new(question: &'a Question, included: HashSet<&'a Path>) -> Self {
+        Self { question, included, words: HashMap::new(), suspects: BTreeMap::new() }
     }
 
     /// A changed variable that the profile of the recipe's tool or of a compiler lists, or that one
@@ -59,9 +61,12 @@ impl<'a> Settings<'a> {
         let mut scripts = Vec::new();
         for (_, (source, _)) in recipes.sources_of(recipe) {
             let name = source.name.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-            if source.kind == Kind::State && builds.iter().any(|it| any_matches(&it.scripts, name))
+            let path = dirs.path(&source.name);
+            if source.kind == Kind::State
+                && (builds.iter().any(|it| any_matches(&it.scripts, name))
+                    || self.included.contains(&*path))
             {
-                scripts.push(dirs.path(&source.name));
+                scripts.push(path);
             }
         }
         scripts.retain(|script| script.starts_with(&dirs.workspace));

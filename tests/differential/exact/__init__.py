@@ -16,6 +16,7 @@ from .own_work import OwnWork
 from .paths import Paths
 from .processes import Processes
 from .runners import Runners
+from .scripts import Scripts
 from .sources import Sources
 from .target import Target
 from .times import Times
@@ -26,6 +27,6 @@ from .writers import Writers
 
 __all__ = [
     "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Neighbors", "Outside",
-    "OwnWork", "Paths", "Processes", "Runners", "Sources", "Target", "Times", "Variables",
-    "WarmBuilds", "Ways", "Writers",
+    "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Sources", "Target", "Times",
+    "Variables", "WarmBuilds", "Ways", "Writers",
 ]

@@ -1,14 +1,16 @@
 //! Finds the code of the project, and whether a part has run any. A whole command has the sources
 //! among its inputs, and searches them for the names of variables. A part has only the code.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::commands::config::part::PartKind;
+use crate::commands::config::profile::{Build, Targets};
 use crate::commands::key::texts::{is_in_venv, read_searched_text};
 use crate::commands::key::variables;
+use crate::commands::watcher::processes::Use;
 use crate::commands::watcher::{Exposure, Watcher};
 
 /// Where systems keep libraries and the programs that compilers start.
@@ -20,6 +22,46 @@ impl Watcher<'_> {
     pub(super) fn searched_files(&self, mut read: Vec<PathBuf>) -> Vec<(PathBuf, bool)> {
         read.retain(|path| self.relocated(path).is_none() && !self.is_link_to_other_code(path));
         read.into_iter().map(|path| (path.clone(), self.rules.is_installed(&path))).collect()
+    }
+
+    /// The files such as `CTestTestfile.cmake`, in which the checkout's path does not count but the
+    /// names of variables do.
+    pub(super) fn relocated_scripts(&self, read: &[PathBuf]) -> Vec<PathBuf> {
+        let own = read.iter().filter(|path| !self.rules.is_installed(path) && !is_in_venv(path));
+        own.filter(|path| self.relocated(path).is_some()).cloned().collect()
+    }
+
+    /// Leaves out what tools keep for themselves. A build directory in `~/.cache` is searched.
+    pub(super) fn searched_outside(&self, mut read: Vec<PathBuf>) -> Vec<PathBuf> {
+        let shared = self.question.dirs.path(b"~/.cache");
+        let is_of_tool = |it: &Path| {
+            !it.starts_with(&shared)
+                || self.rules.is_installed(it)
+                || self.rules.is_per_checkout(it)
+        };
+        read.retain(|path| !(self.rules.is_download(path) && is_of_tool(path)));
+        read
+    }
+
+    /// The files that make or ninja have read themselves, except the system's. An included script
+    /// can have any name.
+    pub(super) fn read_by_tools(&self) -> HashMap<&Path, &Build> {
+        let mut files = HashMap::new();
+        for unit in &self.processes.units {
+            let Some(tool) = unit.tool.as_ref().filter(|it| it.build.targets == Targets::Anywhere)
+            else {
+                continue;
+            };
+            for used in &unit.uses {
+                if let Use::Path(path) = used
+                    && (path.starts_with(&self.question.dirs.workspace)
+                        || !path.starts_with("/usr") && !path.starts_with("/etc"))
+                {
+                    files.insert(&**path, tool.build);
+                }
+            }
+        }
+        files
     }
 
     /// Whether a symlink leads out of the project, to a file that nothing has read or to the
@@ -51,15 +93,20 @@ impl Watcher<'_> {
             return names;
         }
         let is_module = |path: &&PathBuf| {
-            path.extension().is_some_and(|it| it == "cmake") || path.ends_with("CMakeLists.txt")
+            path.extension().is_some_and(|it| it == "cmake" || it == "json")
+                || path.ends_with("CMakeLists.txt")
         };
-        for path in self.makefiles().iter().chain(self.compared.iter().filter(is_module)) {
+        let modules = self.compared.iter().filter(is_module).map(PathBuf::as_path);
+        for path in self.read_by_tools().into_keys().chain(modules) {
             let text = read_searched_text(path).unwrap_or_default();
             names.extend(variables::asked_of_tool(&text).map(str::to_owned));
+            names.extend(variables::of_packages(&text));
         }
         for list in self.variable_lists().iter().flat_map(std::fs::read) {
             let found = variables::asked_of_tool(&list).chain(variables::upper_case_words(&list));
-            names.extend(found.map(str::to_owned));
+            // cargo's binary list has only paths beside the names, which may be in lower case.
+            let in_binary = list.contains(&0).then(|| variables::words(&list));
+            names.extend(found.chain(in_binary.into_iter().flatten()).map(str::to_owned));
         }
         names.retain(|name| !project.passes(name.as_ref()));
         names

@@ -6,7 +6,7 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,7 @@ use super::own_work::OwnWork;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::Build;
 use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::key::texts::read_text;
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::watcher::{Derived, Watcher};
 use crate::commands::workspace::environment::Environment;
@@ -39,7 +40,7 @@ impl Watcher<'_> {
             environments_now.extend(self.environment_of(unit, &mut by_tool).map(|it| (unit, it)));
         }
         let own_work = LazyCell::new(|| OwnWork::of(self));
-        let mut settings = Settings::new(self.question);
+        let mut settings = Settings::new(self.question, self.read_by_tools().into_keys().collect());
         let (mut checked_recipes, mut checked_sources) = (HashSet::new(), HashSet::new());
         let used: Vec<_> =
             self.derived.iter().filter(|(path, it)| self.is_used(path, it)).collect();
@@ -140,13 +141,18 @@ impl Watcher<'_> {
     }
 
     /// The texts of the build scripts among the files that were read, each with its tool.
-    fn scripts(&self, read: &BTreeSet<PathBuf>) -> impl Iterator<Item = (String, &Build)> {
+    pub(super) fn scripts(
+        &self,
+        read: &BTreeSet<PathBuf>,
+    ) -> impl Iterator<Item = (String, &Build)> {
         let tools = self.processes.units.iter().filter_map(|unit| unit.tool.as_ref());
         let builds: BTreeMap<_, _> = tools.map(|it| (it.profile.name(), it.build)).collect();
+        let included = self.read_by_tools();
         read.iter().filter_map(move |path| {
             let name = path.file_name()?.as_encoded_bytes();
-            let build = builds.values().find(|build| any_matches(&build.scripts, name))?;
-            Some((String::from_utf8_lossy(&fs::read(path).ok()?).into_owned(), *build))
+            let build = builds.values().find(|build| any_matches(&build.scripts, name));
+            let build = build.or_else(|| included.get(path.as_path()))?;
+            Some((String::from_utf8_lossy(&read_text(path)?).into_owned(), *build))
         })
     }
 

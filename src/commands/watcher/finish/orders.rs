@@ -35,6 +35,24 @@ impl Watcher<'_> {
         orders.extend(self.none_newer(&timed, &self.logs_of_tools()));
         let of_generator = self.orders_for_generator().into_iter();
         orders.extend(of_generator.map(|order| (order, input::of_order(false))));
+        orders.extend(self.still_outdated(&timed));
+        orders
+    }
+
+    /// The conditions under which a job would run again that has left its target alone.
+    fn still_outdated(&self, timed: &[Timed<'_>]) -> Inputs {
+        let mut orders = Inputs::new();
+        for (time, target) in timed.iter().filter(|(_, path)| self.has_kept_time(path)) {
+            let origin = self.derived.get(*target).and_then(|it| it.origin);
+            let Some(Origin::Built(recipe)) = origin else { continue };
+            let sources = self.origins.recipes.prerequisites_of(recipe);
+            let mut sources = sources.map(|(source, _)| self.question.dirs.path(&source.name));
+            let newer = sources.find(|it| {
+                self.accessed.get(it).is_some_and(|it| it.modified > Some(*time))
+                    && self.has_kept_time(it)
+            });
+            orders.extend(newer.map(|source| (self.order(&source, target), input::of_order(true))));
+        }
         orders
     }
 
