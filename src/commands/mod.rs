@@ -101,6 +101,9 @@ pub(crate) enum RunError {
     /// Observation has changed what the command does, for this reason.
     #[error("it runs unobserved, because the last time {0}")]
     Unobservable(String),
+    /// As after `unshare --pid` without `--fork`.
+    #[error("evalmesh cannot start a thread: {0}")]
+    NoThread(io::Error),
     /// The command cannot be started.
     #[error("cannot start it: {0}")]
     Start(io::Error),
@@ -544,6 +547,8 @@ async fn observe(
     progress: Progress,
     parts: Option<PartCache>,
 ) -> Result<Execution, RunError> {
+    // tokio would panic.
+    drop(std::thread::Builder::new().spawn(|| {}).map_err(RunError::NoThread)?.join());
     let (question, history) = (Arc::clone(question), Arc::clone(history));
     let running =
         tokio::task::spawn_blocking(move || execute(&question, &history, progress, parts));

@@ -195,8 +195,9 @@ pub(super) struct Watcher<'a> {
     /// Memoizes [`Rules::kind`] until the rules change.
     kinds: FastMap<OsString, PathKind>,
     /// The accesses already handled, by process and kind of access: compilers repeat them hundreds
-    /// of times. Cleared at each `exec` and whenever a symlink may have changed.
-    handled_accesses: FastMap<(usize, Access), FastSet<OsString>>,
+    /// of times. Each has what it found. Cleared at each `exec` and whenever a symlink may have
+    /// changed.
+    handled_accesses: FastMap<(usize, Access), FastMap<OsString, Version>>,
 }
 
 /// A path as the command first found it.

@@ -252,9 +252,9 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             // Not a success, should the report get lost.
             Err(RunError::PutOff) if tell_map(Skipped::PutOff) => Ok(exit::NO_ANSWER),
             Err(error @ RunError::PutOff) => uncached(error.into(), false),
-            Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
-                uncached(error.into(), false)
-            }
+            Err(
+                error @ (RunError::Node(_) | RunError::Unobservable(_) | RunError::NoThread(_)),
+            ) if !must_not_run => uncached(error.into(), false),
             Err(RunError::Missing) => {
                 let reasons = explain::explain(&host, &data_dir, &question).await?.join(", ");
                 Err(Failure::new(exit::NOT_HELD, reasons, "run it without --cached-only"))

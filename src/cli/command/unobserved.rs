@@ -17,7 +17,7 @@ pub(super) enum Unobserved {
     TightLimits,
     #[error("it is within another run, and has --timeout or --local")]
     OwnTerms,
-    #[error("`{0}` leaves evalmesh no room for its own files")]
+    #[error("`{0}` leaves evalmesh too little room")]
     Limit(&'static str),
     #[error("it cannot be observed here: {0}")]
     Obstacle(Obstacle),

@@ -77,9 +77,15 @@ impl Identity {
 /// The limit that would keep this process from observing, recording or restoring an answer.
 pub(crate) fn tight_limit() -> Option<&'static str> {
     const MIN_OPEN_FILES: u64 = 48;
+    const MIN_STACK_BYTES: u64 = 1 << 20;
+    let stack_of_threads = std::env::var("RUST_MIN_STACK").ok().and_then(|it| it.parse().ok());
     let is_below = |resource, needed| getrlimit(resource).current.is_some_and(|it| it < needed);
     if is_below(Resource::Fsize, MIN_FILE_BYTES) {
         Some("ulimit -f")
+    } else if is_below(Resource::Stack, MIN_STACK_BYTES) {
+        Some("ulimit -s")
+    } else if stack_of_threads.is_some_and(|bytes: u64| bytes < MIN_STACK_BYTES) {
+        Some("RUST_MIN_STACK")
     } else {
         is_below(Resource::Nofile, MIN_OPEN_FILES).then_some("ulimit -n")
     }

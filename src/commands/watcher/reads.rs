@@ -33,12 +33,17 @@ impl Watcher<'_> {
         if self.unrecordable.is_some() {
             return;
         }
-        if handled.contains(path.as_os_str()) {
-            // A file's own version does not show later that a directory above it was swapped.
-            let file = self.accessed.get(path).filter(|it| it.version != Version::Other);
-            if file.is_some_and(|known| self.is_disturbed(path, known)) {
-                self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
-            }
+        let known = handled.get(path.as_os_str()).copied();
+        // `realpath` asks this of each directory on the way, and then examines the file itself.
+        if access == Access::ReadLink && matches!(known, Some(Version::Other { .. })) {
+            return;
+        }
+        let found = match self.stat.of(path) {
+            Ok(it) if it.is_symlink() && follows_last_symlink(access) => fs::metadata(path),
+            entry => entry,
+        };
+        let version = Version::of_entry(&found);
+        if known == Some(version) {
             return;
         }
         let resolved = self.track(path, access);
@@ -49,7 +54,7 @@ impl Watcher<'_> {
         if access != Access::List && !is_read_by_alias && !resolved.as_ref().is_some_and(is_absent)
         {
             let handled = self.handled_accesses.entry((self.current_process, access));
-            handled.or_default().insert(path.into());
+            handled.or_default().insert(path.into(), version);
         }
     }
 
@@ -59,9 +64,7 @@ impl Watcher<'_> {
             self.processes.add_use(|| Use::Program(name.into()));
         }
         self.note_search_on_own_path(path, access);
-        let follows_last_symlink =
-            !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
-        let resolved = self.resolve(path, follows_last_symlink)?;
+        let resolved = self.resolve(path, follows_last_symlink(access))?;
         self.note_untracked_build(path, &resolved);
         self.note_start_of_node(&resolved, access);
         // Tracking a scan of `.git` would invalidate the answer at every commit.
@@ -280,6 +283,13 @@ impl Watcher<'_> {
     /// Notes the origin of a file before the command can replace it, and who reads it.
     fn track_derived(&mut self, path: &Path, is_in_cache: bool, exposure: Exposure) {
         let unit = self.processes.unit();
+        // Another build may link a program here, and the former one again before the end.
+        if let Some(known) = self.derived.get(path).filter(|it| it.is_in_cache)
+            && !known.version.is_same_entry(&self.stat.of(path))
+            && !self.is_own_change(path)
+        {
+            self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
+        }
         if self.stat.is_file(path) && !self.derived.contains_key(path) {
             let version = Version::of_entry(&self.stat.of(path));
             let origin = self.origins.of(path);
@@ -347,4 +357,8 @@ impl Watcher<'_> {
             self.add_other_input(Input::at(Kind::Attributes, path, &self.question.dirs));
         }
     }
+}
+
+fn follows_last_symlink(access: Access) -> bool {
+    !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes)
 }

@@ -26,7 +26,9 @@ pub(super) enum Version {
         is_linked: bool,
     },
     /// A directory, device or pipe, whose times change as it is used.
-    Other,
+    Other {
+        mode: u32,
+    },
 }
 
 impl Version {
@@ -36,7 +38,7 @@ impl Version {
             Ok(it) if it.is_file() || it.is_symlink() => {
                 Self::File { stamp: Stamp::of(it), is_linked: it.nlink() > 1 }
             }
-            Ok(_) => Self::Other,
+            Ok(it) => Self::Other { mode: it.mode() },
         }
     }
 
@@ -48,9 +50,14 @@ impl Version {
     }
 
     /// Whether `path` is this file, as far as its origin depends on that.
-    pub(super) fn is_same_file(mut self, path: &Path) -> bool {
+    pub(super) fn is_same_file(self, path: &Path) -> bool {
+        self.is_same_entry(&fs::symlink_metadata(path))
+    }
+
+    /// The same, with the result of an `lstat` that has just been made.
+    pub(super) fn is_same_entry(mut self, entry: &io::Result<fs::Metadata>) -> bool {
         self.link();
-        self.is_same(Self::of_entry(&fs::symlink_metadata(path)))
+        self.is_same(Self::of_entry(entry))
     }
 
     pub(super) fn is_same(self, now: Self) -> bool {

@@ -18,8 +18,8 @@ const MIN_KERNEL: [u32; 2] = [5, 5];
 pub(in crate::observe) fn obstacle() -> Option<Obstacle> {
     static OBSTACLE: LazyLock<Option<Obstacle>> = LazyLock::new(|| {
         // A filter cannot be removed, so try it on a throwaway thread.
-        let thread = thread::spawn(|| install(&Filter::new(false, &[])).err());
-        thread.join().unwrap_or(Some(Obstacle::Refused))
+        let thread = thread::Builder::new().spawn(|| install(&Filter::new(false, &[])).err());
+        thread.ok().and_then(|it| it.join().ok()).unwrap_or(Some(Obstacle::Refused))
     });
     *OBSTACLE
 }

@@ -159,13 +159,13 @@ fn is_roomy(table: &str) -> bool {
     })
 }
 
-/// Whether a variable would change which code the stand-in loads.
+/// Whether a variable would change which code the stand-in loads, or what its allocator prints.
 fn disturbs_loader(name: &OsStr, value: &OsStr) -> bool {
     match name.as_bytes() {
         b"LD_LIBRARY_PATH" => std::env::split_paths(value)
             .any(|dir| OWN_LIBRARIES.iter().any(|library| dir.join(library).exists())),
         b"LD_RUN_PATH" => false,
-        name => name.starts_with(b"LD_") && !value.is_empty(),
+        name => (name.starts_with(b"LD_") || name.starts_with(b"MIMALLOC_")) && !value.is_empty(),
     }
 }
 

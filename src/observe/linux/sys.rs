@@ -352,8 +352,21 @@ fn forwarded_signals() -> impl Iterator<Item = c_int> {
     let requests = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
     let timers = [libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF];
     let others = [libc::SIGUSR1, libc::SIGUSR2, libc::SIGIO, libc::SIGPWR, libc::SIGSTKFLT];
-    requests.into_iter().chain(timers).chain(others).chain(libc::SIGRTMIN()..=libc::SIGRTMAX())
+    let real_time = libc::SIGRTMIN()..=libc::SIGRTMAX();
+    requests.into_iter().chain(timers).chain(others).chain(FAULTS).chain(real_time)
 }
+
+/// These are forwarded only if a process has sent them. `abort` ends this one all the same.
+const FAULTS: [c_int; 8] = [
+    libc::SIGABRT,
+    libc::SIGBUS,
+    libc::SIGFPE,
+    libc::SIGILL,
+    libc::SIGSEGV,
+    libc::SIGSYS,
+    libc::SIGTRAP,
+    libc::SIGXCPU,
+];
 
 /// The pipe to the supervisor, for [`forward_signal`]. -1 while no command runs.
 static CONTROL_PIPE: AtomicI32 = AtomicI32::new(-1);
@@ -379,8 +392,8 @@ impl SignalForwarding {
             libc::sigaction(signal, null(), &raw mut old);
             if old.sa_sigaction != libc::SIG_IGN {
                 let mut new: libc::sigaction = zeroed();
-                new.sa_sigaction = forward_signal as extern "C" fn(c_int) as usize;
-                new.sa_flags = libc::SA_RESTART;
+                new.sa_sigaction = forward_signal as extern "C" fn(_, _, _) as usize;
+                new.sa_flags = libc::SA_RESTART | libc::SA_SIGINFO;
                 libc::sigaction(signal, &raw const new, null_mut());
             }
             old
@@ -405,7 +418,16 @@ impl Drop for SignalForwarding {
     }
 }
 
-extern "C" fn forward_signal(signal: c_int) {
+extern "C" fn forward_signal(signal: c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
+    // SAFETY: the kernel passes a valid `info`, and both calls are allowed in a handler.
+    unsafe {
+        let is_from_kernel = (*info).si_code > 0;
+        if is_from_kernel && FAULTS.contains(&signal) {
+            libc::signal(signal, libc::SIG_DFL);
+            libc::raise(signal);
+            return;
+        }
+    }
     HAS_CAUGHT.store(true, Ordering::SeqCst);
     let byte = signal.to_le_bytes()[0];
     // SAFETY: writes one byte. `errno` belongs to the code that is interrupted, so it is put back.

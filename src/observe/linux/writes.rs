@@ -44,6 +44,8 @@ pub(crate) struct WriteWatch {
 struct Entry {
     path: PathBuf,
     writes: u32,
+    /// Those of the `writes` that end under another name, if an announced rename succeeds.
+    moving: u32,
     removals: u32,
     /// Of directories and hard links. A file that is created counts as a write.
     creations: u32,
@@ -84,7 +86,7 @@ impl WriteWatch {
                 let mut open = 0;
                 self.expect(path, |entry| {
                     entry.removals += 1;
-                    open = entry.writes;
+                    (open, entry.moving) = (entry.writes, entry.writes);
                 });
                 self.expect(to, |entry| entry.writes += open + 1);
             }
@@ -200,6 +202,11 @@ impl WriteWatch {
 impl Entry {
     /// Whether the command has announced this event. It then is not expected any more.
     fn accounts_for(&mut self, event: ReadFlags) -> bool {
+        if event.contains(ReadFlags::MOVED_FROM) {
+            self.writes = self.writes.saturating_sub(std::mem::take(&mut self.moving));
+        } else if event.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO) {
+            self.moving = self.moving.saturating_sub(1);
+        }
         let announced = if event.contains(ReadFlags::ATTRIB) {
             &mut self.attributes
         } else if event.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO) {

@@ -10,6 +10,7 @@ from .flags import Flags
 from .forgiven import Forgiven
 from .guests import Guests
 from .hosts import Hosts
+from .moments import Moments
 from .neighbors import Neighbors
 from .outside import Outside
 from .own_work import OwnWork
@@ -26,7 +27,7 @@ from .ways import Ways
 from .writers import Writers
 
 __all__ = [
-    "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Neighbors", "Outside",
-    "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Sources", "Target", "Times",
+    "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Moments", "Neighbors",
+    "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Sources", "Target", "Times",
     "Variables", "WarmBuilds", "Ways", "Writers",
 ]

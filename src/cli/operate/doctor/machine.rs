@@ -75,9 +75,8 @@ pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
         };
         findings.fault("observation", what, remedy);
     } else if let Some(limit) = crate::commands::tight_limit() {
-        let what = format!(
-            "commands are not cached, because `{limit}` leaves no room for evalmesh's files"
-        );
+        let what =
+            format!("commands are not cached, because `{limit}` leaves evalmesh too little room");
         findings.warn("observation", what, "raise that limit");
     } else {
         check_parts(findings);

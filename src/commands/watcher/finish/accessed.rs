@@ -54,7 +54,8 @@ impl Watcher<'_> {
     /// of the workspace on the way to one of those may have become a symlink.
     fn ways_to_real_paths(&self) -> impl Iterator<Item = (Input, Digest)> {
         let dirs = &self.question.dirs;
-        let entered = self.accessed.iter().filter(|(_, it)| it.version == Version::Other);
+        let entered =
+            self.accessed.iter().filter(|(_, it)| matches!(it.version, Version::Other { .. }));
         let mut ways = BTreeSet::new();
         for path in entered.map(|(path, _)| path).chain(&self.executed) {
             let is_inside =

@@ -43,8 +43,8 @@ impl Observer {
             Syscall::Trace => int_arg(args[1]).cast_unsigned(),
             // Test frameworks look there for a debugger, and break into it at a failed assertion.
             Syscall::Open { path, .. } if self.signals.has_traced(pid) => {
-                if self.memory.read_c_string(thread, args[path.path]).ok()?? != b"/proc/self/status"
-                {
+                let path = self.memory.read_c_string(thread, args[path.path]).ok()??;
+                if !(path.starts_with(b"/proc/") && path.ends_with(b"/status")) {
                     self.signals.end_hiding(pid, thread);
                     return None;
                 }
