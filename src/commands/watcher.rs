@@ -52,7 +52,7 @@ pub(super) use self::adopt::OfTools;
 use self::built_caches::BuiltCaches;
 use self::compilers::{Compilers, Hidden};
 use self::cost::{Cost, Stopwatch};
-pub(super) use self::finish::{Changed, Observed};
+pub(super) use self::finish::{Changed, Observed, Skipping};
 use self::guests::Guests;
 use self::interference::Writes;
 use self::last_stat::LastStat;
@@ -268,6 +268,8 @@ impl EventSink for Watcher<'_> {
         self.processes.add(&process);
         let Some(program) = process.program else { return };
         self.handled_accesses.clear();
+        self.enters_workspace_by_name |= self.processes.traits().compiles
+            && compile::searches_parent(&program.args, &program.env, &self.question.dirs);
         for profile in &self.processes.traits().profiles {
             self.locking.on_program(profile, &program);
             self.warnings.on_program(profile, &program);

@@ -257,7 +257,7 @@ pub(crate) trait EventSink {
     fn on_untracked(&mut self, what: Untracked);
     /// A process is about to open `/proc/cpuinfo`.
     fn on_processor_info(&mut self);
-    /// A process has named `path` by going up to the directory `turn` with `..`, and down again.
+    /// A process has named `path` by going down from `turn`, where it began or which `..` led to.
     fn on_detour(&mut self, _turn: &Path, _path: &Path) {}
     /// A process changes its directory by an absolute path, as a shell does even for `cd ..`.
     fn on_absolute_directory(&mut self, _path: &Path) {}

@@ -175,7 +175,9 @@ pub(crate) fn asked_of_tool(text: &[u8]) -> impl Iterator<Item = &str> {
 /// The variables by which `find_package` of `cmake` looks for the packages that a text names.
 pub(crate) fn of_packages(text: &[u8]) -> impl Iterator<Item = String> {
     let pairs = words(text).zip(words(text).skip(1));
-    let packages = pairs.filter(|(call, _)| call.eq_ignore_ascii_case("find_package"));
+    let packages = pairs.filter(|(call, _)| {
+        ["find_package", "find_dependency"].iter().any(|it| call.eq_ignore_ascii_case(it))
+    });
     packages.flat_map(|(_, name)| {
         [format!("{name}_DIR"), format!("{name}_ROOT"), format!("{}_ROOT", name.to_uppercase())]
     })

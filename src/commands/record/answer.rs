@@ -28,7 +28,7 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::watcher::cost::Cost;
 use crate::commands::watcher::output::{Output, Piece, Printed};
-use crate::commands::watcher::{Observed, OfTools, terminal};
+use crate::commands::watcher::{Observed, OfTools, Skipping, terminal};
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
@@ -62,8 +62,7 @@ pub(crate) struct Manifest {
     changes: Vec<Change>,
     /// What the changed files were made from.
     recipes: Recipes,
-    /// The portable names of [`Observed::unread_prerequisites`].
-    unread_prerequisites: Option<Vec<Vec<u8>>>,
+    skipping: Skipping,
     /// Files in caches that tell later runs how this one ended, each with its fingerprint.
     last_run_files: Vec<(Bytes, Digest)>,
     pub(crate) doubt: Option<Doubt>,
@@ -153,9 +152,7 @@ impl Answer {
             pieces: printed.pieces,
             changes,
             recipes: recipes.built,
-            unread_prerequisites: observed
-                .unread_prerequisites
-                .map(|paths| paths.iter().map(|it| dirs.portable_name(it)).collect()),
+            skipping: observed.skipping,
             last_run_files: observed.last_run_files.iter().map(with_state).collect(),
             doubt: observed.doubt.clone(),
             cost,
@@ -374,6 +371,9 @@ impl Manifest {
             }
             restored?;
             history.add_origins(&self.generated(plan, question));
+        } else if let Some(first) = self.skipping.repeats_from {
+            plan.set_times(Some(first));
+            history.add_origins(&self.generated(plan, question));
         }
         let printed = self.finish(reply, question);
         if let Some(embedding) = &question.embedding {
@@ -419,12 +419,14 @@ impl Manifest {
     /// Whether a build tool made all files, and would leave them alone: none is older than one of
     /// its sources.
     fn is_up_to_date(&self, plan: &Plan<'_>, question: &Question) -> bool {
-        let Some(unread) = &self.unread_prerequisites else { return false };
+        let unread = &self.skipping.unread;
         let newest_unread =
             unread.iter().filter_map(|name| input::modified(&question.dirs.path(name))).max();
         let time_of = |(input, _): &(Input, Digest)| {
-            (input.kind == Kind::State)
-                .then(|| input::modified(&question.dirs.path(&input.name)))?
+            let path = question.dirs.path(&input.name);
+            // Each shell examines the project's root, and each compiler the temporary directory.
+            let is_surrounding = || (input.name.is_empty() || input.is_outside()) && path.is_dir();
+            (input.kind == Kind::State && !is_surrounding()).then(|| input::modified(&path))?
         };
         let times: Vec<_> = self.recipes.sources.iter().map(time_of).collect();
         plan.files.iter().all(|(path, file)| {

@@ -16,7 +16,7 @@ struct Halves<'a> {
     rest: &'a [u8],
     /// Whether a text names the parent by itself.
     has_parent: bool,
-    /// Whether a text appends the rest to something.
+    /// Whether a text appends the rest to something, or assigns it.
     has_rest: bool,
 }
 
@@ -36,8 +36,10 @@ impl<'a> Composed<'a> {
         for halves in &mut self.0 {
             let parent = halves.parent.as_os_str().as_encoded_bytes();
             halves.has_parent |= locations::names_by_itself(text, parent);
-            let mut starts = before_each(text, halves.rest).filter_map(|it| it.strip_suffix(b"/"));
-            halves.has_rest |= starts.any(ends_with_expansion);
+            halves.has_rest |= before_each(text, halves.rest).any(|before| {
+                before.strip_suffix(b"/").is_some_and(ends_with_expansion)
+                    || before.trim_ascii_end().ends_with(b"=")
+            });
         }
     }
 
@@ -86,6 +88,7 @@ mod tests {
         for (texts, expected) in [
             (["SRC=/srv/code", "-I$(SRC)/app/include"], true),
             (["/srv/", "cd $TOP/code/app"], true),
+            (["/srv/code", "NAME = app"], true),
             (["/srv", "$(BIN)/app"], false),
             (["/srv/code/lib", "$(BIN)/app"], false),
             (["/srv/code", "$(SRC)/apple bin/app"], false),

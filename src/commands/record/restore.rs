@@ -194,8 +194,10 @@ impl<'a> Plan<'a> {
 
     /// Makes the files new, in the order in which the command wrote them, so that a build tool
     /// finds them up to date. A file that cannot be opened keeps the time of its restoration.
-    fn set_times(&self) {
-        let mut files: Vec<_> = self.files.iter().collect();
+    /// Those that the command wrote before `first` are left alone.
+    pub(crate) fn set_times(&self, first: Option<SystemTime>) {
+        let mut files: Vec<_> =
+            self.files.iter().filter(|(_, file)| Some(file.modified) >= first).collect();
         files.sort_by_key(|(_, file)| file.modified);
         let mut last: Option<(SystemTime, SystemTime)> = None;
         for (path, file) in
@@ -252,7 +254,7 @@ impl Staged<'_> {
         for (path, file) in files {
             announce(path, if file.is_dated { Event::SetTimes } else { Event::SetAttributes });
         }
-        self.plan.set_times();
+        self.plan.set_times(None);
         // Set directory modes last, because they may forbid writing.
         for (path, change) in pending.iter().rev() {
             if let Entry::Directory { mode } = change.entry

@@ -164,6 +164,24 @@ impl Understood {
     }
 }
 
+/// Whether a compiler may search a parent of the checkout. `#include <app/a.h>` then leads into
+/// this checkout from all others.
+pub(super) fn searches_parent(
+    args: &[OsString],
+    env: &[(OsString, OsString)],
+    dirs: &BaseDirs,
+) -> bool {
+    let lists =
+        env.iter().filter(|(name, _)| name != "PATH" && name.as_encoded_bytes().ends_with(b"PATH"));
+    // A map of paths has the form `-option=OLD=NEW`.
+    let args =
+        args.iter().filter(|arg| memchr::memchr_iter(b'=', arg.as_encoded_bytes()).count() < 2);
+    let texts = args.chain(lists.map(|(_, value)| value)).map(|it| it.as_encoded_bytes());
+    let text = texts.collect::<Vec<_>>().join(&b' ');
+    let mut parents = dirs.workspace.ancestors().skip(1).filter(|dir| dir.parent().is_some());
+    parents.any(|dir| locations::names_by_itself(&text, dir.as_os_str().as_encoded_bytes()))
+}
+
 /// The arguments with one option in each: `-I dir` becomes `-Idir`, `--cfg a` becomes `--cfg=a`,
 /// and `-Wl,-z,now` becomes `-Wl,-z` and `-Wl,now`.
 fn joined(understood: Option<&Understood>, args: &[String]) -> Vec<String> {

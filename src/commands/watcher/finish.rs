@@ -7,6 +7,7 @@
 //! - `generators` finds out whether a generated build script is current;
 //! - `orders` adds the comparisons of times that a build tool made, and `updates` those by which it
 //!   replaced a file;
+//! - `times` adds the times themselves, where those comparisons are unknown;
 //! - `skipping` says whether it would leave its files alone in a second run;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
 //! - `reports` finds the places to which a check was asked to write;
@@ -25,6 +26,7 @@ mod portable;
 mod recipes;
 mod reports;
 mod skipping;
+mod times;
 mod updates;
 mod written;
 
@@ -34,6 +36,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use self::listings::Listings;
+pub(in crate::commands) use self::skipping::Skipping;
 pub(in crate::commands) use self::written::Changed;
 use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
 use crate::commands::config::profile::Contents;
@@ -60,8 +63,7 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) if_failed: Inputs,
     /// The orders of times for which a build tool has replaced its targets.
     pub(in crate::commands) updates: Vec<Input>,
-    /// See [`Watcher::unread_prerequisites`].
-    pub(in crate::commands) unread_prerequisites: Option<Vec<PathBuf>>,
+    pub(in crate::commands) skipping: Skipping,
     /// What the outputs of its compilers depend on, although no search of them may show it.
     pub(in crate::commands) hidden: Inputs,
     /// Whether these outputs were made for more than a check.
@@ -180,11 +182,12 @@ impl Watcher<'_> {
             left.extend(self.built_caches.lost_stamps(dirs));
         }
         if doubt.is_some() || self.precompiled.is_used {
+            self.reject_new_times()?;
             self.add_times(&mut inputs);
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
         self.compilers.search_piped(&self.question.argv, &own);
-        let unread_prerequisites = self.unread_prerequisites(&changes, &read);
+        let skipping = self.skipping(&changes, &read);
         let (inside, outside): (Vec<_>, _) =
             read.into_iter().partition(|path| path.starts_with(&dirs.workspace));
         let mut hidden = std::mem::take(&mut self.hidden);
@@ -204,7 +207,7 @@ impl Watcher<'_> {
             tool_variables: self.tool_variables(),
             outputs: self.outputs(),
             logs: self.logs(&written),
-            unread_prerequisites,
+            skipping,
             variable_lists: [self.variable_lists(), self.relocated_scripts(&inside)].concat(),
             read: self.searched_files(inside),
             makefiles: self.makefiles(),
@@ -334,20 +337,5 @@ impl Watcher<'_> {
             self.add_times(&mut stamps);
         }
         stamps
-    }
-
-    /// Adds the times of the files that the command found. They decided which generated files its
-    /// tools took for current, so `touch` must lead to a new run.
-    fn add_times(&self, inputs: &mut Inputs) {
-        let dirs = &self.question.dirs;
-        for (path, found) in
-            self.accessed.iter().filter(|(path, it)| !it.is_probed && path.is_file())
-        {
-            if !self.is_changed(path) {
-                inputs.extend([Input::at(Kind::Stamp, path, dirs).now(dirs)]);
-            } else if self.has_kept_time(path) {
-                inputs.extend(found.modified.map(|time| Input::modified_at(path, time, dirs)));
-            }
-        }
     }
 }

@@ -61,8 +61,11 @@ impl Watcher<'_> {
                     return None;
                 }
                 self.track_access(&resolved, Exposure::Content);
-                self.enters_workspace_by_name |= target.starts_with(&self.question.dirs.workspace)
-                    && !self.is_changed(&resolved);
+                let workspace = &self.question.dirs.workspace;
+                let leads_in = !resolved.starts_with(workspace)
+                    && resolved.with_file_name(&target).starts_with(workspace);
+                self.enters_workspace_by_name |=
+                    (leads_in || target.starts_with(workspace)) && !self.is_changed(&resolved);
                 // The system's link leads to this home directory for every user.
                 let dirs = &self.question.dirs;
                 if Location::of(&resolved, dirs).is_none()

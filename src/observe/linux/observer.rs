@@ -534,12 +534,13 @@ impl Observer {
                 }
             };
         }
-        let Normalized { path, cancelled, is_dead_end, turn } =
-            join(PathBuf::from(OsString::from_vec(base)), &bytes);
+        let base = PathBuf::from(OsString::from_vec(base));
+        let start = (!bytes.starts_with(b"/")).then(|| base.clone());
+        let Normalized { path, cancelled, is_dead_end, turn } = join(base, &bytes);
         for component in &cancelled {
             sink.on_access(component, Access::Stat);
         }
-        if let Some(turn) = turn {
+        if let Some(turn) = turn.or(start) {
             sink.on_detour(&turn, &path);
         }
         // A `..` follows `path`, which is not a directory, so the call will fail.

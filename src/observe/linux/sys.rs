@@ -357,7 +357,7 @@ fn forwarded_signals() -> impl Iterator<Item = c_int> {
 }
 
 /// These are forwarded only if a process has sent them. `abort` ends this one all the same.
-const FAULTS: [c_int; 8] = [
+const FAULTS: [c_int; 9] = [
     libc::SIGABRT,
     libc::SIGBUS,
     libc::SIGFPE,
@@ -366,6 +366,7 @@ const FAULTS: [c_int; 8] = [
     libc::SIGSYS,
     libc::SIGTRAP,
     libc::SIGXCPU,
+    libc::SIGXFSZ,
 ];
 
 /// The pipe to the supervisor, for [`forward_signal`]. -1 while no command runs.

@@ -54,6 +54,33 @@ class Moments(Case):
             self.passes(f"cargo {command}")
         self.check_undone("cargo test -q", "cargo build --features x", "cargo build")
 
+    @needs("cargo")
+    def test_a_built_source_is_saved_while_its_tests_run(self):
+        test = '#[test] fn a() { std::process::Command::new("./pause").arg("a").status(); }'
+        for name, build in [("observed", self.passes), ("bare", self.prepare)]:
+            with self.subTest(name):
+                self.checkout(crate({"src/lib.rs": test}), name)
+                build("cargo test --no-run")
+                done = self.passes("cargo test -q",
+                                   meanwhile={"a": lambda: self.write({"src/lib.rs": "broken"})})
+                self.assertRegex(done.stderr, "not cached.*lib.rs")
+                self.assert_fails_as_bare("cargo test -q")
+
+    @needs("cargo", "make", "cc")
+    def test_the_command_changes_what_its_tool_has_examined(self):
+        for number, (build, check, change) in enumerate([
+            ("cargo check", "cargo check", "cp title src/lib.rs"),
+            ("make a", "make a", "cp title a.c"),
+            ("make list", "make list && ! grep bad list", "echo > src/bad"),
+        ]):
+            with self.subTest(change):
+                makefile = f"test:\n\t{check}\n\t{change}\nlist: src\n\tls src > list\n"
+                files = {"src/lib.rs": "", "a.c": "int main() {}", "Makefile": makefile}
+                self.checkout(crate(files), str(number))
+                self.passes(build)
+                self.passes("make test")
+                self.assert_fails_as_bare("make test")
+
     def test_the_old_name_of_an_open_file_is_overwritten(self):
         self.checkout({"job": sh("exec 3> a; mv a b; exec 3>&-; echo ours > a",
                                  "./pause written", "grep theirs a")})
@@ -63,7 +90,7 @@ class Moments(Case):
 
     def test_a_signal_of_a_fault_is_sent_to_the_group(self):
         self.checkout({"job": sh('trap "echo handled" "$1"; kill -s "$1" 0; exit 3')})
-        for name in ["ABRT", "XCPU", "SEGV", "TRAP"]:
+        for name in ["ABRT", "XCPU", "XFSZ", "SEGV", "TRAP"]:
             with self.subTest(name):
                 self.assertEqual(self.observed(f"./job {name}").status, 3)
 

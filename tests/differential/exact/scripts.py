@@ -14,6 +14,8 @@ class Scripts(Case):
         for name, rule, is_renewed in [
             ("phony", "refresh:", True), ("forced", "stamp: FORCE", True),
             ("unread", "stamp: title", True), ("plain", "stamp:", False),
+            ("double", "stamp::", True),
+            ("before", "all: stamp\n\tsleep .1; : > log\nstamp:", False),
         ]:
             with self.subTest(name):
                 extra = "FORCE:\n" if name == "forced" else ""
@@ -73,10 +75,13 @@ class Scripts(Case):
         self.env |= {"HOME": f"{self.base}/home", "SRC": str(self.base)}
         write(self.base, {"site.mk": "FILE = relative/value\n",
                           "home/.cache/a.mk": f"FILE = {self.base}/cache/value\n"})
+        (self.base / "current").symlink_to("linked")
         for name, start in [
             ("composed", "FILE = $(SRC)/composed/value"),
             ("relative", "include ../site.mk\nFILE := ../$(FILE)"),
             ("cache", "include ~/.cache/a.mk"),
+            ("linked", "FILE = ../current/value"),
+            ("entered", "FILE = /dev/null || (cd .. && grep -q good entered/value)"),
         ]:
             with self.subTest(name):
                 files = {"Makefile": start + "\ntest:\n\t@grep -q good $(FILE)\n", "value": "good"}
@@ -117,3 +122,13 @@ class Scripts(Case):
             with self.subTest(command):
                 self.checkout(files | settings, str(number))
                 self.assertIn("Foo_ROOT", self.passes(command, Foo_ROOT="a").stderr)
+
+    @needs("make", "cc")
+    def test_a_compiler_searches_the_parent(self):
+        files = {"a.h": "", "a.c": "#include <first/a.h>\n",
+                 "Makefile": "test:\n\t@cc -I$(abspath ..) -c a.c\n"}
+        self.checkout(files)
+        self.passes("make test")
+        self.write({"a.h": "#error"})
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("make test")

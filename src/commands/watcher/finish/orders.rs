@@ -185,7 +185,11 @@ impl Watcher<'_> {
                 || install_dirs.iter().any(|dir| path.starts_with(dir)) && is_program()
         };
         let kept = self.timed.iter().map(PathBuf::as_path).filter(|it| self.has_kept_time(it));
-        let timed = kept.filter_map(|path| Some((input::modified(path)?, path)));
+        // A directory may have got new entries since the tool examined it.
+        let as_found = |path| self.accessed.get::<Path>(path).and_then(|it| it.modified);
+        let timed = kept.filter_map(move |path| {
+            Some((as_found(path).or_else(|| input::modified(path))?, path))
+        });
         timed.filter(move |(_, path)| !is_surrounding(path))
     }
 }
