@@ -188,6 +188,8 @@ pub(super) struct Watcher<'a> {
     /// Whether it followed a symlink to an absolute path in the workspace, or a path such as
     /// `../app` back into it. In a copy of the workspace, these still lead to the original.
     enters_workspace_by_name: bool,
+    /// See [`Self::note_trigger`].
+    triggers: Inputs,
     stat: LastStat,
     /// Paths known to have no symlink in any component, for [`Self::resolve`]. Here and below the
     /// keys are strings, which hash several times faster than paths.
@@ -473,6 +475,7 @@ impl<'a> Watcher<'a> {
             last_run_files: BTreeSet::new(),
             stopwatch: Stopwatch::start(),
             enters_workspace_by_name: false,
+            triggers: Inputs::new(),
             stat: LastStat::default(),
             non_symlinks: FastSet::default(),
             kinds: FastMap::default(),

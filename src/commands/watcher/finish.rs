@@ -182,7 +182,6 @@ impl Watcher<'_> {
             left.extend(self.built_caches.lost_stamps(dirs));
         }
         if doubt.is_some() || self.precompiled.is_used {
-            self.reject_new_times()?;
             self.add_times(&mut inputs);
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
@@ -297,8 +296,11 @@ impl Watcher<'_> {
         // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only while
         // all is unchanged that it used in tool caches, or left behind. A check needs only the
         // reports that it was asked to write, and the files in doubt.
+        let is_vouched_for = self.vouched_for(written);
         let is_needed = |path: &PathBuf| {
-            if matches!(self.rules.kind(path), PathKind::Cache(_)) {
+            if is_vouched_for(path) {
+                true
+            } else if matches!(self.rules.kind(path), PathKind::Cache(_)) {
                 (!self.question.is_check || self.question.is_implicit())
                     && self.needed_cache_files.contains(path)
             } else {

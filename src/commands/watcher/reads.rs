@@ -69,6 +69,7 @@ impl Watcher<'_> {
         self.note_start_of_node(&resolved, access);
         // Tracking a scan of `.git` would invalidate the answer at every commit.
         if self.is_source_search(&resolved, access) || self.is_index_refresh(&resolved) {
+            self.note_trigger(&resolved);
             return Some(resolved);
         }
         match access {
@@ -327,6 +328,9 @@ impl Watcher<'_> {
         }
         if self.is_new(dir) {
             return self.reject_foreign_entries(dir, 1);
+        }
+        if !self.rules.is_download(dir) {
+            self.note_trigger(dir);
         }
         let traits = self.processes.traits();
         let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);

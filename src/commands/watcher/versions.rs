@@ -10,7 +10,6 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 use super::{AccessedPath, Watcher, exists};
-use crate::commands::key::input::Kind;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::workspace::rules::PathKind;
 use crate::memo::contents::Stamp;
@@ -103,11 +102,9 @@ impl Watcher<'_> {
     /// Whether a path is no longer what the command first found, and not because of the command.
     pub(super) fn is_disturbed(&self, path: &Path, accessed: &AccessedPath) -> bool {
         let now = Version::of_entry(&self.stat.of(path));
-        let is_same = match (accessed.version, now) {
-            (Version::File { .. }, Version::File { .. }) if accessed.kind == Kind::Type => true,
-            _ => accessed.version.is_same(now),
-        };
-        !is_same && !self.is_own_change(path) && !self.rules.is_disposable(path)
+        !accessed.version.is_same(now)
+            && !self.is_own_change(path)
+            && !self.rules.is_disposable(path)
     }
 
     /// Whether a path has the time at which the command found it. `chmod` leaves that alone.

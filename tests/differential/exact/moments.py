@@ -60,9 +60,12 @@ class Moments(Case):
         for name, build in [("observed", self.passes), ("bare", self.prepare)]:
             with self.subTest(name):
                 self.checkout(crate({"src/lib.rs": test}), name)
+                # rustdoc reads the source after it was saved.
+                self.prepare("sed -i /doctest/d Cargo.toml")
                 build("cargo test --no-run")
-                done = self.passes("cargo test -q",
-                                   meanwhile={"a": lambda: self.write({"src/lib.rs": "broken"})})
+                done = self.passes("cargo test -q", meanwhile={
+                    "a": lambda: self.write({"src/lib.rs": "#[test] fn a() { panic!() }"}),
+                })
                 self.assertRegex(done.stderr, "not cached.*lib.rs")
                 self.assert_fails_as_bare("cargo test -q")
 
@@ -80,6 +83,27 @@ class Moments(Case):
                 self.passes(build)
                 self.passes("make test")
                 self.assert_fails_as_bare("make test")
+
+    @needs("cargo")
+    def test_cargo_goes_by_the_time_of_a_path_that_is_no_input(self):
+        for number, path in enumerate([".git/HEAD", "assets"]):
+            with self.subTest(path):
+                script = f"""fn main() {{ println!("cargo:rerun-if-changed={path}");
+                    assert!(std::fs::metadata("gates/bad").is_err()) }}"""
+                files = {"build.rs": script, "src/lib.rs": "", "assets/a": ""}
+                self.checkout(crate(files), str(number))
+                self.prepare("cargo check")
+                self.passes("cargo check")
+                self.assertTrue(self.passes("cargo check").is_replayed)
+                self.prepare(f"touch gates/bad {path}")
+                self.assert_fails_as_bare("cargo check")
+
+    @needs("cargo", "make")
+    def test_a_stamp_stands_for_a_build_of_cargo(self):
+        makefile = "test: stamp\n\ttarget/debug/app\nstamp:\n\tcargo build -q\n\techo > $@\n"
+        for name in ["first", "second"]:
+            self.checkout(crate({"src/main.rs": "fn main() {}", "Makefile": makefile}), name)
+            self.assert_passes_as_bare("make test")
 
     def test_the_old_name_of_an_open_file_is_overwritten(self):
         self.checkout({"job": sh("exec 3> a; mv a b; exec 3>&-; echo ours > a",

@@ -4,7 +4,7 @@
 //! and renew them if it would not. Later builds go by those times.
 
 use std::collections::{BTreeSet, HashSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -12,12 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::Changed;
 use crate::commands::key::{input, variables};
 use crate::commands::watcher::Watcher;
-use crate::commands::watcher::processes::UnitId;
+use crate::commands::watcher::processes::{UnitId, Use};
+use crate::commands::workspace::rules::PathKind;
 
 /// What the recipes of a command's files do not say about a second run.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Skipping {
-    /// The portable names of the files that may outdate a target although no job has read them.
+    /// The portable names of the files that may outdate a target but are in no recipe of one.
     pub(crate) unread: Vec<Vec<u8>>,
     /// The time of the first file that would be written again. All later ones may depend on it.
     pub(crate) repeats_from: Option<SystemTime>,
@@ -39,11 +40,40 @@ impl Watcher<'_> {
             path.is_file()
                 && (is_forced || self.writers.get(*path).into_iter().flatten().any(is_phony))
         });
+        let writers = changes.iter().filter_map(|it| self.writers.get(&it.path)).flatten();
+        let jobs = writers.filter(|unit| self.processes.units[**unit].tool.is_none());
+        let units: BTreeSet<_> = jobs.flat_map(|job| self.subtree(*job)).collect();
+        let uses = units.into_iter().flat_map(|unit| &self.processes.units[unit].uses);
+        let used: HashSet<_> = uses
+            .filter_map(|it| if let Use::Path(path) = it { Some(&**path) } else { None })
+            .collect();
         let timed = self.timed_paths().map(|(_, path)| path);
-        let unread = timed.filter(|path| !read.contains(*path) && path.is_file());
+        let unread = timed.filter(|path| !used.contains(*path) && path.is_file());
         Skipping {
             unread: unread.map(|path| self.question.dirs.portable_name(path)).collect(),
             repeats_from: repeated.filter_map(|path| input::modified(path)).min(),
+        }
+    }
+
+    /// Tells the paths that a replay does not restore, but for which a restored file stands. After
+    /// `cargo build && touch stamp`, a new stamp would keep make from building the program. And
+    /// cargo does not notice that the file of a build script has been replaced.
+    pub(super) fn vouched_for(&self, written: &[PathBuf]) -> impl Fn(&Path) -> bool {
+        let is_script = |unit: &UnitId| self.processes.units[*unit].script_folder.is_some();
+        let mut jobs: HashSet<&UnitId> = HashSet::new();
+        for path in
+            written.iter().filter(|it| self.rules.is_restored(it) && !self.rules.is_lock_file(it))
+        {
+            let writers = self.writers.get(path).into_iter().flatten();
+            jobs.extend(writers.filter(|unit| self.timed.contains(path) || is_script(unit)));
+        }
+        move |path| {
+            let mut writers = self.writers.get(path).into_iter().flatten();
+            !jobs.is_empty()
+                && (self.built_caches.is_locked(path)
+                    || self.rules.kind(path) == PathKind::Temporary
+                        && path.is_file()
+                        && writers.any(|unit| jobs.contains(unit)))
         }
     }
 }
