@@ -60,7 +60,7 @@ pub(crate) async fn ran(
     let history = History::open(data_dir, &question.dirs.workspace);
     let mut cache = Cache::new(host, question);
     let found = match find_verdict(&mut cache, &history).await? {
-        Some(ran) => match kept_build(&mut cache, &history).await? {
+        Some(ran) => match kept_build(&mut cache, &history, &ran.verdict).await? {
             Some(reason) => Err(vec![reason.to_string()]),
             None => Ok(ran),
         },
@@ -211,9 +211,11 @@ async fn is_retracted(host: &Host, answer: ContentId) -> Result<bool, EvalError>
 async fn kept_build(
     cache: &mut Cache<'_>,
     history: &History,
+    verdict: &Verdict,
 ) -> Result<Option<Unreplayable>, EvalError> {
     cache.begin().await?;
-    let mut kept = None;
+    // The verdict may be that of another checkout, whose files differ by their paths.
+    let mut kept = verdict.kept_build(cache.question, history);
     while let Some((_, reply)) = cache.next_answer().await? {
         match Manifest::of(&reply).map(|it| it.plan(cache.question, history).map(drop)) {
             Some(Ok(())) => return Ok(None),

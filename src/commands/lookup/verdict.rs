@@ -1,13 +1,19 @@
 //! Verdicts: small records of how a command ended, by which `evalmesh ran` tells whether it has
 //! passed on the current files. Unlike an answer, a verdict holds for every kind of terminal.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::commands::key::input;
 use crate::commands::key::question::Question;
 use crate::commands::reasons::doubt::Doubt;
+use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::Manifest;
+use crate::commands::workspace::history::History;
+use crate::commands::workspace::origins::Origin;
+use crate::commands::workspace::staleness::Staleness;
 use crate::id::{ContentId, Digest};
 use crate::memo::refuted::{Start, UsedPart};
 use crate::reply::{Reply, Status};
@@ -30,6 +36,8 @@ pub(crate) struct Verdict {
     /// The answers of its parts.
     pub(crate) parts: Vec<UsedPart>,
     pub(crate) start: Start,
+    /// The portable names and fingerprints of the targets that make or ninja have built for it.
+    targets: Vec<(Vec<u8>, Digest)>,
 }
 
 impl Verdict {
@@ -49,6 +57,27 @@ impl Verdict {
             recorded_at: crate::node::unix_micros(),
             parts,
             start,
+            targets: Manifest::of(reply).map(|it| it.skipping.targets).unwrap_or_default(),
         }
+    }
+
+    /// A target that is not as this run has built it, and that the build tool may keep.
+    pub(crate) fn kept_build(
+        &self,
+        question: &Question,
+        history: &History,
+    ) -> Option<Unreplayable> {
+        let (origins, mut staleness) = (LazyCell::new(|| history.origins()), None);
+        let (name, _) = self.targets.iter().find(|(name, built)| {
+            let path = question.dirs.path(name);
+            if !path.is_file() || input::of_state(&path) == *built {
+                return false;
+            }
+            let staleness =
+                staleness.get_or_insert_with(|| Staleness::new(&origins, &question.dirs));
+            !matches!(origins.of(&path), Some(Origin::Built(_)))
+                || staleness.is_kept(&path, question.project.profiles())
+        })?;
+        Some(Unreplayable::Kept(String::from_utf8_lossy(name).into_owned().into()))
     }
 }

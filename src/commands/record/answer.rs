@@ -62,7 +62,7 @@ pub(crate) struct Manifest {
     changes: Vec<Change>,
     /// What the changed files were made from.
     recipes: Recipes,
-    skipping: Skipping,
+    pub(crate) skipping: Skipping,
     /// Files in caches that tell later runs how this one ended, each with its fingerprint.
     last_run_files: Vec<(Bytes, Digest)>,
     pub(crate) doubt: Option<Doubt>,

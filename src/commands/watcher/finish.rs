@@ -197,7 +197,7 @@ impl Watcher<'_> {
             inputs,
             doubt,
             left,
-            if_failed: self.orders_of_outdated_targets(),
+            if_failed: self.conditions_of_failure(),
             updates: self.reasons_for_updates(),
             hidden: self.hidden_inputs(&hidden),
             builds_outside_checks: self.builds_outside_checks,
@@ -236,6 +236,21 @@ impl Watcher<'_> {
         inputs.extend(self.inputs_of_guests()?);
         inputs.extend(self.time_orders());
         Ok((inputs, listings))
+    }
+
+    /// A build may fail because its directory is damaged or has another owner. That is no input,
+    /// so it must be unchanged, unless the build has got as far as a test.
+    fn conditions_of_failure(&self) -> Inputs {
+        let (dirs, mut conditions) = (&self.question.dirs, self.orders_of_outdated_targets());
+        if !self.processes.units.iter().any(|unit| unit.is_test) {
+            let found = self.cache_files.iter().filter(|path| {
+                (self.rules.kind(path).is_built() || self.rules.is_validated_in_build(path))
+                    && !self.is_new(path)
+                    && exists(path)
+            });
+            conditions.extend(found.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
+        }
+        conditions
     }
 
     /// Checks the files that are no inputs themselves, but that others stand for.

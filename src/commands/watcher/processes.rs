@@ -81,7 +81,7 @@ pub(super) struct Unit<'a> {
     /// Whether it has started a program in the tool's cache, such as a test or a build script.
     pub(super) runs_built_program: bool,
     /// Whether that was a test, which its tool never skips.
-    is_test: bool,
+    pub(super) is_test: bool,
     /// The directory that `job_folder` names, if it is a build script.
     pub(super) script_folder: Option<PathBuf>,
 }

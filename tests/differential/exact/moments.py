@@ -100,10 +100,21 @@ class Moments(Case):
 
     @needs("cargo", "make")
     def test_a_stamp_stands_for_a_build_of_cargo(self):
-        makefile = "test: stamp\n\ttarget/debug/app\nstamp:\n\tcargo build -q\n\techo > $@\n"
-        for name in ["first", "second"]:
-            self.checkout(crate({"src/main.rs": "fn main() {}", "Makefile": makefile}), name)
-            self.assert_passes_as_bare("make test")
+        for number, stamp in enumerate(["echo > $@", "mkdir $@"]):
+            makefile = f"test: stamp\n\ttarget/debug/app\nstamp:\n\tcargo build -q\n\t{stamp}\n"
+            for name in [f"first{number}", f"second{number}"]:
+                self.checkout(crate({"src/main.rs": "fn main() {}", "Makefile": makefile}), name)
+                self.assert_passes_as_bare("make test")
+
+    @needs("cargo")
+    def test_a_failure_ends_with_the_damaged_build(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        self.passes("cargo test")
+        self.prepare("truncate -s 0 target/debug/incremental/*/*/*.o && touch src/lib.rs")
+        for _ in range(3):
+            self.assertEqual(self.observed("cargo test -q").status, 101)
+        self.prepare("cargo clean")
+        self.passes("cargo test -q")
 
     def test_the_old_name_of_an_open_file_is_overwritten(self):
         self.checkout({"job": sh("exec 3> a; mv a b; exec 3>&-; echo ours > a",

@@ -1,6 +1,6 @@
 """What the scripts of make, ninja and CMake say, wherever they are and whatever they are called."""
 
-from .support import Case, crate, needs, write
+from .support import EVALMESH, Case, crate, needs, write
 
 CTEST = "cmake_minimum_required(VERSION 3.16)\nproject(app NONE)\nenable_testing()\n"
 
@@ -132,3 +132,15 @@ class Scripts(Case):
         self.write({"a.h": "#error"})
         self.checkout(files, "second")
         self.assert_fails_as_bare("make test")
+
+    @needs("make")
+    def test_ran_is_not_green_while_make_keeps_another_file(self):
+        for name, build in [("observed", self.passes), ("bare", self.prepare)]:
+            with self.subTest(name):
+                makefile = f"test: {name}\n\t! grep bad $<\n{name}:\n\techo $(X) > $@\n"
+                self.checkout({"Makefile": makefile}, name)
+                self.passes("make test 2>&1")
+                self.prepare(f'"$EVALMESH" ran make test && rm {name}', RUN=f"{EVALMESH} run")
+                build(f"make {name} X=bad")
+                done = self.shell('"$EVALMESH" ran make test', RUN=f"{EVALMESH} run")
+                self.assertNotEqual(done.status, 0, done)
