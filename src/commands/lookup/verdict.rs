@@ -57,7 +57,7 @@ impl Verdict {
             recorded_at: crate::node::unix_micros(),
             parts,
             start,
-            targets: Manifest::of(reply).map(|it| it.skipping.targets).unwrap_or_default(),
+            targets: Manifest::targets_of(reply),
         }
     }
 

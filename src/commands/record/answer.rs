@@ -62,7 +62,7 @@ pub(crate) struct Manifest {
     changes: Vec<Change>,
     /// What the changed files were made from.
     recipes: Recipes,
-    pub(crate) skipping: Skipping,
+    skipping: Skipping,
     /// Files in caches that tell later runs how this one ended, each with its fingerprint.
     last_run_files: Vec<(Bytes, Digest)>,
     pub(crate) doubt: Option<Doubt>,
@@ -285,6 +285,11 @@ impl Manifest {
     /// The same, with the start of its run.
     pub(crate) fn start_and_parts_of(reply: &Reply) -> (Start, Vec<UsedPart>) {
         Self::with_data(reply).map(|(it, _)| (it.start, it.parts)).unwrap_or_default()
+    }
+
+    /// See [`Skipping::targets`]. A reply that is not replayable has them too.
+    pub(crate) fn targets_of(reply: &Reply) -> Vec<(Vec<u8>, Digest)> {
+        Self::with_data(reply).map(|(it, _)| it.skipping.targets).unwrap_or_default()
     }
 
     pub(crate) fn set_start(reply: &mut Reply, start: Start) {

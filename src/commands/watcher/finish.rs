@@ -248,7 +248,11 @@ impl Watcher<'_> {
                     && !self.is_new(path)
                     && exists(path)
             });
-            conditions.extend(found.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
+            for path in found {
+                let behind_link = path.read_link().map(|target| path.with_file_name(target));
+                let paths = behind_link.iter().chain([path]);
+                conditions.extend(paths.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
+            }
         }
         conditions
     }
