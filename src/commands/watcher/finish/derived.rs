@@ -151,7 +151,8 @@ impl Watcher<'_> {
         read.iter().filter_map(move |path| {
             let name = path.file_name()?.as_encoded_bytes();
             let build = builds.values().find(|build| any_matches(&build.scripts, name));
-            let build = build.or_else(|| included.get(path.as_path()))?;
+            let build =
+                build.or_else(|| included.get(path.as_path())).filter(|_| path.is_file())?;
             Some((String::from_utf8_lossy(&read_text(path)?).into_owned(), *build))
         })
     }
