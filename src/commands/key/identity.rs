@@ -77,7 +77,7 @@ impl Identity {
 /// The limit that would keep this process from observing, recording or restoring an answer.
 pub(crate) fn tight_limit() -> Option<&'static str> {
     const MIN_OPEN_FILES: u64 = 48;
-    const MIN_STACK_BYTES: u64 = 1 << 20;
+    const MIN_STACK_BYTES: u64 = 2 << 20;
     let stack_of_threads = std::env::var("RUST_MIN_STACK").ok().and_then(|it| it.parse().ok());
     let is_below = |resource, needed| getrlimit(resource).current.is_some_and(|it| it < needed);
     if is_below(Resource::Fsize, MIN_FILE_BYTES) {

@@ -144,7 +144,7 @@ class Moments(Case):
     @needs("root", "unshare", "prlimit")
     def test_a_command_runs_where_evalmesh_can_have_no_thread(self):
         self.checkout({})
-        for under in ["env RUST_MIN_STACK=65536", "prlimit --stack=1024000", "unshare --pid"]:
+        for under in ["env RUST_MIN_STACK=65536", "prlimit --stack=2000000", "unshare --pid"]:
             with self.subTest(under):
                 done = self.passes("cat title", under=under)
                 self.assertEqual(done.stdout, "first\n")
