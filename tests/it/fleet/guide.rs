@@ -102,8 +102,14 @@ fn the_vpn_lines_of_the_guide_work_at_two_routed_sites() {
     let program = crate::cli::guest("queens");
     let queens = |size: u8| format!("evalmesh run -v --entry queens '{program}' {size} 2>&1");
     let assert_fetches = |machine: &Machine, size| {
-        let said = machine.says(&queens(size), "");
-        assert!(said.contains("peer"), "{said}");
+        // Otherwise a node also computes if the announcement or the response is late.
+        let line = queens(size).replacen(" -v ", " -v --cached-only ", 1);
+        super::wait_for("the answer of the other site", || {
+            let output = machine.type_in(&line, "");
+            let said = String::from_utf8_lossy(&output.stdout);
+            assert!(!output.status.success() || said.contains("peer"), "{said}");
+            output.status.success()
+        });
     };
     near.says(&queens(6), "");
     assert_fetches(far, 6);
