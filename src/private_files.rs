@@ -90,15 +90,18 @@ fn make_private(_: &Path) -> io::Result<()> {
 #[cfg(feature = "build-cache")]
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     static WRITES: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
-    let number = WRITES.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-    let temporary = path.with_extension(format!("{}-{number}.new", std::process::id()));
-    let written = options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(&temporary)
-        .and_then(|mut file| io::Write::write_all(&mut file, content))
-        .and_then(|()| fs::rename(&temporary, path));
+    let (temporary, mut file) = loop {
+        let number = WRITES.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let temporary = path.with_extension(format!("{}-{number}.new", std::process::id()));
+        match options().write(true).create_new(true).open(&temporary) {
+            // Processes in different sandboxes can have the same id.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            file => break (temporary, file?),
+        }
+    };
+    let written = io::Write::write_all(&mut file, content);
+    drop(file);
+    let written = written.and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
         let _ = fs::remove_file(&temporary);
     }

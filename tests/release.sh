@@ -16,6 +16,7 @@
 #   systems   type-checks for macOS and Windows; needs micromamba
 #   parts     sequences of edits in C, C++ and Rust projects: tests/differential/parts.py
 #   files     300 planted faults each for the test files of `node --test` and vitest
+#   agents    Claude Code, Codex and OpenCode from npm, with a stand-in model; needs root
 #   iroh      compiles the benchmark that compares with iroh-blobs
 #
 # All builds are debug builds in one target directory, so they share their dependencies.
@@ -24,7 +25,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-steps=(package git fleet default monitors binaries systemd systems parts files iroh)
+steps=(package git fleet default monitors binaries systemd systems parts files agents iroh)
 released=(c804c23 490660e6) # the oldest first
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
@@ -162,6 +163,18 @@ step_files() {
     program=$(binary)
     EVALMESH=$program tests/differential/test_files/run.sh faults node
     EVALMESH=$program tests/differential/test_files/run.sh faults vitest
+}
+
+step_agents() {
+    local program
+    program=$(binary)
+    tests/tools.sh
+    npm install --silent --prefix "$work/agents" \
+        @anthropic-ai/claude-code@2.1.358 @openai/codex@0.177.4 opencode-ai@1.19.5
+    # They run as another user.
+    cp "$program" "$work/agents/evalmesh"
+    chmod a+x "$work"
+    AGENTS=$work/agents/node_modules/.bin EVALMESH=$work/agents/evalmesh tests/agents/real.py
 }
 
 step_iroh() {

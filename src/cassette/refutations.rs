@@ -113,6 +113,14 @@ impl Cassette {
 }
 
 impl Refutations {
+    /// Those of a store that has no other signer than `me`, and drops none.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) fn without_fleet(me: NodeId, mut all: Vec<Refutation>, now: u64) -> Self {
+        all.sort_unstable_by_key(|it| (it.subject, it.at));
+        let trust = Trust { me, members: Members::new(me).into(), lost_at: 0 };
+        Self { all, horizons: Vec::new(), trust, now }
+    }
+
     /// Those that count for a caller, in an order that is the same on all nodes.
     pub(crate) fn counting_for(&self, accept: &Accept) -> Vec<Disagreement> {
         let counting = self.all.iter().filter(|it| self.counts(it, accept));

@@ -6,6 +6,8 @@
 
 #![warn(clippy::print_stderr, reason = "`eprintln!` panics if stderr is closed; use `note!`")]
 
+#[cfg(unix)]
+mod agents;
 mod answers;
 mod background;
 mod bucket;
@@ -102,12 +104,16 @@ enum Command {
     /// Looks at signed records of earlier runs, and runs nothing.
     #[cfg(unix)]
     Ran(command::ran::Args),
-    /// Write an `evalmesh.toml`, so that a team can share answers.
+    /// Write an `evalmesh.toml`, so that a team can share answers, or set up coding agents.
     ///
     /// The file lists the environment variables that commands get. Other variables are withheld,
     /// so they cannot cause a miss.
     #[cfg(unix)]
-    Init,
+    Init(agents::Args),
+    /// Tell a coding agent which checks it has yet to run.
+    #[cfg(unix)]
+    #[command(hide = true)]
+    AgentHook(command::hook::Args),
     /// Cache the tests of tools such as `cargo` without `evalmesh run`.
     ///
     /// Installs a shim for each tool, and prints the lines to add to your shell's profile.
@@ -346,7 +352,9 @@ fn dispatch(command: Command) -> Result<u8, Failure> {
         #[cfg(unix)]
         Command::Ran(args) => command::ran::run(&args),
         #[cfg(unix)]
-        Command::Init => command::init::run(),
+        Command::Init(args) => agents::init(&args),
+        #[cfg(unix)]
+        Command::AgentHook(args) => command::hook::run(&args),
         #[cfg(unix)]
         Command::Wrap(args) => wrap::wrap(&args),
         #[cfg(unix)]

@@ -51,6 +51,10 @@ impl Names {
 
     /// `205400b8ae (desk)`.
     pub(super) fn label(&self, node: NodeId) -> String {
+        #[cfg(unix)]
+        if node == crate::client::directory::PRODUCER {
+            return "this machine, in a sandbox".to_owned();
+        }
         node.short() + &self.suffix(node)
     }
 

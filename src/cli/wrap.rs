@@ -20,6 +20,7 @@ use clap::Parser;
 use super::node_args::NodeArgs;
 use super::programs::run;
 use super::{DataDir, Failure, command, exit, note, print_text, printable};
+use crate::commands::agents::AGENT_VAR;
 use crate::commands::{NESTED_RUN_VAR, Project, WRAPPER_DIR_MARKER, find_program, is_program};
 
 /// The file with the shell functions, beside the shims.
@@ -81,7 +82,7 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
         }
         return Ok(exit::OK);
     }
-    create_shims(&dir, &args.tools).and_then(|()| write_functions(&dir)).map_err(failed)?;
+    install(&dir, &args.tools).map_err(failed)?;
     let is_first_on_path = search_path().first() == Some(&dir);
     let quoted = dir.display().to_string().replace('\\', "\\\\").replace('"', "\\\"");
     let quoted = quoted.replace('$', "\\$").replace('`', "\\`");
@@ -98,6 +99,14 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
         print_text(&lines.concat())?;
     }
     Ok(exit::OK)
+}
+
+/// Adds shims to a directory. Those that it has are made to lead to this executable too.
+pub(super) fn install(dir: &Path, tools: &[String]) -> io::Result<()> {
+    let mut present = list(dir)?;
+    present.retain(|name| dir.join(name).is_symlink());
+    create_shims(dir, &[tools, &present].concat())?;
+    write_functions(dir)
 }
 
 fn search_path() -> Vec<PathBuf> {
@@ -186,6 +195,10 @@ fn create_shims(dir: &Path, tools: &[String]) -> io::Result<()> {
     let this_program = std::env::current_exe()?;
     for tool in tools {
         let path = dir.join(tool);
+        // It may be in use.
+        if fs::read_link(&path).is_ok_and(|target| target == this_program) {
+            continue;
+        }
         if fs::symlink_metadata(&path).is_ok() {
             fs::remove_file(&path)?;
         }
@@ -231,7 +244,10 @@ pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
         command_line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect();
     let cwd = std::env::current_dir().unwrap_or_default();
     // A mistake in the settings is reported when a check runs.
-    let project = Project::find(&cwd).map(|(_, project)| project).unwrap_or_default();
+    let (project, mistake) = match Project::find(&cwd) {
+        Ok((_, project)) => (project, None),
+        Err(error) => (Project::default(), Some(io::Error::from(error))),
+    };
     // An outer `evalmesh run` sets this variable, and caches this command as part of its own.
     let words = words.filter(|_| std::env::var_os(NESTED_RUN_VAR).is_none()).unwrap_or_default();
     let is_check = project.is_check(&words);
@@ -244,6 +260,11 @@ pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
             args.and_then(|it| command::observe_build(&command_line, &it.options, &it.node));
         let ended = observed.unwrap_or_else(|| command::exec(&tool, &command_line, &[]));
         return Some(ended.map_err(Failure::with_reserved_code));
+    }
+    // An agent has not asked for evalmesh, and must not be stopped by it.
+    if let Some(mistake) = mistake.filter(|_| std::env::var_os(AGENT_VAR).is_some()) {
+        note!("evalmesh: not cached: {}", printable(&mistake.to_string()));
+        return Some(command::exec(&tool, &command_line, &[]));
     }
     // The parser skips the first word, which is the name of a program.
     let args = RunArgs::try_parse_from(std::iter::once(OsString::from("run")).chain(command_line));

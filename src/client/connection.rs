@@ -9,6 +9,8 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 
+#[cfg(all(unix, feature = "cli"))]
+use super::directory::{self, Directory};
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::Done;
@@ -25,6 +27,8 @@ use crate::request::{Request, Terms};
 pub(crate) enum Connection {
     InProcess(Node),
     OtherProcess(Arc<Client>),
+    #[cfg(all(unix, feature = "cli"))]
+    Directory(Arc<Directory>),
 }
 
 impl From<Client> for Connection {
@@ -38,6 +42,8 @@ impl Connection {
     pub(crate) fn local(&self) -> Option<&Node> {
         match self {
             Self::InProcess(node) => Some(node),
+            #[cfg(all(unix, feature = "cli"))]
+            Self::Directory(_) => None,
             Self::OtherProcess(_) => None,
         }
     }
@@ -46,6 +52,8 @@ impl Connection {
     pub(crate) fn max_calls(&self) -> usize {
         match self {
             Self::InProcess(_) => usize::MAX,
+            #[cfg(all(unix, feature = "cli"))]
+            Self::Directory(_) => usize::MAX,
             Self::OtherProcess(client) => client.max_calls(),
         }
     }
@@ -54,6 +62,8 @@ impl Connection {
         match self {
             // Boxed, or the future of each caller would have room for all calls.
             Self::InProcess(node) => Ok(Box::pin(control::handle_call(node, call)).await?),
+            #[cfg(all(unix, feature = "cli"))]
+            Self::Directory(directory) => Ok(directory.call(call).map_err(CallError::Eval)?),
             Self::OtherProcess(client) => client.send(call).await,
         }
     }
@@ -62,6 +72,8 @@ impl Connection {
     pub(crate) async fn get(&self, id: ContentId) -> Result<Answer, ClientError> {
         match self {
             Self::InProcess(node) => Ok(node.get(id).await.map_err(CallError::Eval)?),
+            #[cfg(all(unix, feature = "cli"))]
+            Self::Directory(directory) => Ok(directory.get(id).map_err(CallError::Eval)?),
             Self::OtherProcess(client) => client.get(id).await,
         }
     }
@@ -74,6 +86,11 @@ impl Connection {
     ) -> Result<Answer, ClientError> {
         match self {
             Self::InProcess(node) => Ok(node.eval(request).await.map_err(CallError::Eval)?),
+            #[cfg(all(unix, feature = "cli"))]
+            Self::Directory(directory) => {
+                let id = request.id().map_err(EvalError::from);
+                Ok(id.and_then(|id| directory.get(id)).map_err(CallError::Eval)?)
+            }
             Self::OtherProcess(client) if Handle::try_current().is_ok() => {
                 Box::pin(ask(client, request)).await
             }
@@ -95,6 +112,12 @@ impl Connection {
     ) -> Result<Answer, EvalError> {
         match self {
             Self::InProcess(node) => node.eval_by(request, terms, run).await,
+            #[cfg(all(unix, feature = "cli"))]
+            Self::Directory(directory) => {
+                let directory = Arc::clone(directory);
+                let asking = async move { directory.eval_by(request, run).await };
+                Pending::spawn(&runtime(), asking).await?
+            }
             Self::OtherProcess(client) => {
                 let client = Arc::clone(client);
                 let asking = async move { client.eval_by(request, terms, run).await };
@@ -110,6 +133,8 @@ impl Connection {
     ) -> Result<BlobRef, EvalError> {
         match self {
             Self::InProcess(node) => node.write_payload(payload).await,
+            #[cfg(all(unix, feature = "cli"))]
+            Self::Directory(_) => Err(directory::unsupported()),
             Self::OtherProcess(client) => Ok(client.write_payload(payload).await?),
         }
     }
@@ -128,6 +153,8 @@ impl Connection {
                     to.write_all(&piece).await.map_err(failed)?;
                 }
             }
+            #[cfg(all(unix, feature = "cli"))]
+            Self::Directory(_) => return Err(directory::unsupported()),
             Self::OtherProcess(client) => {
                 let mut pieces = client.read_payload(blob).await?;
                 while let Some(piece) = pieces.next().await? {

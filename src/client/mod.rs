@@ -1,9 +1,12 @@
 //! The way from a caller to its node, which runs in this process or in another one.
 //!
 //! Tools, commands, streams and the command line all use a [`Host`]. It makes the typed calls of
-//! `node::control::calls` over a `connection`, which `failover` replaces when its node ends.
+//! `node::control::calls` over a `connection`, which `failover` replaces when its node ends. In a
+//! sandbox, a `directory` answers them.
 
 mod connection;
+#[cfg(all(unix, feature = "cli"))]
+pub(crate) mod directory;
 mod failover;
 mod host;
 pub(crate) mod policy;

@@ -14,6 +14,7 @@
 //! Invariant: an answer is replayed only for inputs with which the command was observed to produce
 //! it. In case of doubt the command runs, as it would without evalmesh.
 
+pub(crate) mod agents;
 mod config;
 pub(crate) mod embedded;
 mod execute;
@@ -24,6 +25,7 @@ mod parts;
 mod progress;
 mod reasons;
 mod record;
+mod replay;
 mod timer;
 mod watcher;
 mod workspace;
@@ -36,7 +38,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::debug;
 
 pub(crate) use self::config::project::{Project, SettingsError};
@@ -45,11 +47,12 @@ pub(crate) use self::key::identity::tight_limit;
 use self::key::input::Inputs;
 pub(crate) use self::key::locations::is_plain;
 pub(crate) use self::key::question::{NESTED_RUN_VAR, Question, TurnOptions};
-pub(crate) use self::key::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
+pub(crate) use self::key::search_path::{
+    WRAPPER_DIR_MARKER, find_program, is_program, without_shims,
+};
 use self::lookup::cache::{Cache, ListId};
-use self::lookup::download::Downloads;
 use self::lookup::test_files::Notes;
-use self::lookup::turn::{self, Asked, Turn};
+use self::lookup::turn::{self, Turn};
 pub(crate) use self::lookup::{explain, nested};
 pub(crate) use self::parts::{FileTally, PartCache, Tally, Terms, stand_in};
 use self::progress::Progress;
@@ -57,8 +60,10 @@ pub(crate) use self::reasons::all_files_run::AllFilesRun;
 pub(crate) use self::reasons::doubt::Doubt;
 pub(crate) use self::reasons::unrecordable::Unrecordable;
 pub(crate) use self::reasons::unreplayable::Unreplayable;
-use self::record::answer::{Answer, Manifest, ReplayError};
-use self::workspace::history::{History, LastRun, Warmth};
+use self::record::answer::{Answer, ReplayError};
+pub(crate) use self::replay::Wait;
+use self::replay::{Found, look_up};
+use self::workspace::history::{History, LastRun};
 use crate::client::{Host, Policy};
 use crate::error::EvalError;
 use crate::id::ContentId;
@@ -66,7 +71,6 @@ use crate::memo::Claim;
 use crate::node::ArgumentCopies;
 use crate::node::activity::{self, Reason};
 use crate::node::control::calls;
-use crate::reply::Status;
 
 /// File times come from a coarse clock, which lags the system clock by up to one kernel tick.
 const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
@@ -79,12 +83,6 @@ const TIMEOUT_STATUS: u8 = 124;
 /// The signals with which a program ends by its own fault. Others come from outside.
 const CRASH_SIGNALS: [i32; 6] =
     [libc::SIGABRT, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGSEGV, libc::SIGTRAP];
-/// Limit on the turns that one invocation asks for.
-const MAX_TURNS: usize = 8;
-/// A turn can end before the news of its answer has arrived. The lookup is then repeated this
-/// often.
-const LOOKUPS_AFTER_WAITING: usize = 10;
-const LOOKUP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why a command was neither run nor replayed. In the messages, "it" is the command.
 #[derive(Debug, thiserror::Error)]
@@ -149,24 +147,16 @@ pub(crate) enum Forgotten {
     Refutation { is_cleared: bool },
 }
 
-/// What a lookup gives.
-enum Found<'a> {
-    /// An answer, which has been replayed.
-    Hit(Box<Outcome>),
-    /// This process has to run the command. Others may wait for its turn to end.
-    Miss(Option<(Turn<'a>, Claim)>),
-}
-
 /// Replays a command's recorded answer or runs the command, as the policy allows: `Normal` runs it
 /// only on a miss, `Replay` never, and `WriteOnly` always. An error means that the command has not
-/// run. `on_wait` is told whose run of the same command this one waits for.
+/// run. `on_wait` is told what it waits for.
 pub(crate) async fn run(
     host: &Host,
     data_dir: &Path,
     question: &Arc<Question>,
     policy: Policy,
     parts: Option<PartCache>,
-    on_wait: &dyn Fn(&str),
+    on_wait: &dyn Fn(Wait<'_>),
 ) -> Result<Outcome, RunError> {
     // 1. The key.
     let mut cache = Cache::new(host, question);
@@ -181,7 +171,7 @@ async fn run_with(
     question: &Arc<Question>,
     policy: Policy,
     parts: Option<PartCache>,
-    on_wait: &dyn Fn(&str),
+    on_wait: &dyn Fn(Wait<'_>),
 ) -> Result<Outcome, RunError> {
     let (host, progress) = (cache.host, Progress::default());
     let steps = Box::pin(steps(cache, data_dir, question, policy, parts, on_wait, &progress));
@@ -200,18 +190,22 @@ async fn steps(
     question: &Arc<Question>,
     policy: Policy,
     parts: Option<PartCache>,
-    on_wait: &dyn Fn(&str),
+    on_wait: &dyn Fn(Wait<'_>),
     progress: &Progress,
 ) -> Result<(Outcome, activity::Outcome), RunError> {
     let history = Arc::new(History::open_or_empty(data_dir, &question.dirs.workspace));
-    let on_wait = |runner: &str| {
-        progress.set_waits_for(Some(runner));
-        on_wait(runner);
+    let on_wait = |wait: Wait<'_>| {
+        if let Wait::SameCommand(runner) = wait {
+            progress.set_waits_for(Some(runner));
+        }
+        on_wait(wait);
     };
 
     // 2. Look up.
     debug!(command = %cache.host.redact(&question.line()), key = %question.key(), "looking up");
-    let turn = match look_up(cache, &history, policy, &on_wait).await? {
+    let (found, _admission) = look_up(cache, &history, policy, &on_wait).await?;
+    agents::view::note(question, cache.fingerprints.iter());
+    let turn = match found {
         Found::Miss(turn) => turn,
         Found::Hit(outcome) => {
             history.save_hashes();
@@ -300,6 +294,8 @@ async fn commit(
         }
     };
     history.add_clues(cache.question, &answer.inputs);
+    let seen = cache.fingerprints.iter().chain(&answer.inputs).chain(&answer.for_replay);
+    agents::view::note(cache.question, seen);
     let always_runs = answer.always_runs.take();
     let committed = cache.commit(answer).await;
     always_runs.map_or(committed, |option| Err(Unrecordable::AlwaysRuns(option)))
@@ -418,125 +414,6 @@ pub(crate) fn project_files(data_dir: &Path, question: &Question) -> crate::id::
     let files = turn::project_files(question);
     history.save_hashes();
     files
-}
-
-/// Replays an answer, after waiting for another run of the same check if that may help.
-async fn look_up<'a>(
-    cache: &mut Cache<'a>,
-    history: &History,
-    policy: Policy,
-    on_wait: &dyn Fn(&str),
-) -> Result<Found<'a>, RunError> {
-    let (question, started) = (cache.question, now());
-    cache.downloads = Downloads::before_run(question, policy);
-    if policy == Policy::WriteOnly {
-        cache.is_verifying = true;
-        cache.begin().await?;
-        cache.find_all_states().await?;
-    } else if let Some(outcome) = replay(cache, None, history, started).await? {
-        return Ok(Found::Hit(Box::new(outcome)));
-    } else if policy == Policy::Replay {
-        return Err(RunError::Missing);
-    }
-    if let Some(reason) = history.why_unobservable(question.key()) {
-        return Err(RunError::Unobservable(reason));
-    }
-    // Other commands than checks and jobs of `evalmesh map` may be servers that never exit.
-    let will_exit = question.is_check || question.turns.project_files.is_some();
-    let last = history.last_run(question);
-    if policy != Policy::Normal
-        || !will_exit
-        || last.as_ref().is_some_and(|it| it.not_kept.is_some())
-    {
-        return Ok(Found::Miss(None));
-    }
-    let patience = turn::patience(last.map(|it| it.took).or(cache.took_before), question.timeout);
-    let mut turn = Turn::first(cache.host, question);
-    for _ in 0..MAX_TURNS {
-        let patience = patience.saturating_sub(started.elapsed());
-        match timeout(patience, turn.ask(on_wait)).await {
-            Ok(Ok(Asked::Ours(claim))) => return Ok(Found::Miss(Some((turn, claim)))),
-            Ok(Ok(Asked::Abandoned)) => {}
-            Ok(Ok(Asked::Answered { list, has_waited })) => {
-                for attempt in 0..if has_waited { LOOKUPS_AFTER_WAITING } else { 1 } {
-                    if attempt > 0 {
-                        sleep(LOOKUP_INTERVAL).await;
-                    }
-                    if let Some(outcome) = replay(cache, Some(list), history, started).await? {
-                        return Ok(Found::Hit(Box::new(outcome)));
-                    }
-                }
-            }
-            Ok(Ok(Asked::PutOff)) => return Err(RunError::PutOff),
-            Ok(Ok(Asked::Nobody)) => break,
-            Ok(Err(error)) => {
-                debug!(%error, "cannot wait for another run of the command");
-                break;
-            }
-            Err(_) => {
-                debug!("another run of the command takes too long");
-                break;
-            }
-        }
-    }
-    Ok(Found::Miss(None))
-}
-
-/// Replays the newest answer that holds for the inputs as they are, and whose files can be
-/// restored.
-async fn replay(
-    cache: &mut Cache<'_>,
-    first: Option<ListId>,
-    history: &History,
-    started: Instant,
-) -> Result<Option<Outcome>, RunError> {
-    cache.begin_nearby(first).await?;
-    while let Some((id, reply)) = cache.next_answer().await? {
-        let (Some(manifest), Status::Exit(code)) = (Manifest::of(&reply), reply.status) else {
-            continue;
-        };
-        let plan = match manifest.plan(cache.question, history) {
-            Ok(plan) => plan,
-            Err(reason) => {
-                debug!(%id, %reason, "not replayed");
-                cache.declined.get_or_insert(reason);
-                continue;
-            }
-        };
-        let status = match manifest.replay(&reply, &plan, cache.question, history) {
-            Ok(()) => ExitStatus::from_raw((code & 0xff) << 8),
-            // Whoever reads the output has closed the pipe, which would have ended the command.
-            Err(ReplayError::Print(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
-                ExitStatus::from_raw(libc::SIGPIPE)
-            }
-            Err(ReplayError::Stage(error)) => {
-                cache.declined.get_or_insert(Unreplayable::Unwritable(error.to_string()));
-                continue;
-            }
-            Err(error) => return Err(error.into()),
-        };
-        debug!(%id, "replayed");
-        let key = cache.question.key();
-        let warmth = history.warmth(key);
-        if matches!(warmth, Warmth::Cold) {
-            history.add_hit(key);
-        }
-        let bare = manifest.cost.here(warmth);
-        return Ok(Some(Outcome {
-            status: shell_status(status),
-            signal: status.signal(),
-            took: started.elapsed(),
-            provenance: Provenance::Replayed { id, bare },
-            doubt: manifest.doubt.clone(),
-            differing_files: BTreeSet::new(),
-            declined: None,
-            output_error: None,
-            parts: Tally::default(),
-            tool_variables: manifest.tools.variables.clone(),
-        }));
-    }
-    cache.find_all_states().await?;
-    Ok(None)
 }
 
 /// Runs the command on a thread of its own, and meanwhile shows waiters that it is alive.

@@ -60,6 +60,10 @@ pub(crate) struct Command {
     /// Whether [`is_empty_input`] held for standard input. The command may then read it and still
     /// be cached, so this must be part of the cache key.
     pub(crate) has_empty_stdin: bool,
+    /// Whether it gets a pipe in place of an output file that is open for appending. Otherwise its
+    /// output cannot be told from that of others.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "it always gets pipes"))]
+    pub(crate) pipes_appended_output: bool,
 }
 
 impl Command {

@@ -285,6 +285,7 @@ mod tests {
             env: Vec::new(),
             cwd: "/".into(),
             has_empty_stdin: is_empty_input(std::os::fd::AsFd::as_fd(&io::stdin())),
+            pipes_appended_output: false,
         };
         assert!(obstacle().is_some());
         let mut reader = Reader::default();

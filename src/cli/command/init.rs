@@ -33,7 +33,7 @@ pub(in crate::cli) fn run() -> Result<u8, Failure> {
 }
 
 /// Replaces a file atomically. It keeps its mode, and a symlink to it stays one.
-fn write(path: &Path, text: &str) -> io::Result<()> {
+pub(in crate::cli) fn write(path: &Path, text: &str) -> io::Result<()> {
     fs::OpenOptions::new().append(true).create(true).open(path)?;
     let path = path.canonicalize()?;
     let mut new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;

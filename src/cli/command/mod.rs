@@ -8,10 +8,12 @@
 //! The node is the local evalmesh daemon. If it is unavailable or the command cannot be observed,
 //! the command runs uncached.
 
+pub(super) mod hook;
 pub(super) mod init;
 pub(super) mod ran;
 pub(super) mod reports;
 pub(super) mod stand_in;
+mod store;
 mod text;
 mod unobserved;
 
@@ -22,25 +24,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::store::Store;
 use self::text::{one_line, summary};
-use self::unobserved::Unobserved;
+pub(super) use self::unobserved::exec;
+use self::unobserved::{Unobserved, run_unobserved};
 use super::answers::forget::{is_member_away, note_reach};
 use super::map_job::{JobArgs, Skipped};
-use super::names::{Names, Whose, warn_of_unknown_labels};
+use super::names::{Names, warn_of_unknown_labels};
 use super::node_args::NodeArgs;
-use super::stale_node::for_commands;
 use super::{Failure, exit, logging, note, print_text, runtime};
 use crate::commands;
 use crate::commands::explain;
 use crate::commands::{
     Doubt, Forgotten, NESTED_RUN_VAR, Outcome, PartCache, Provenance, Question, RunError,
-    SettingsError, TurnOptions, Unrecordable, find_program, with_probability,
+    SettingsError, TurnOptions, Unrecordable, Wait, with_probability,
 };
-use crate::error::EvalError;
 use crate::id::Digest;
 use crate::observe;
 use crate::record::Record;
-use crate::request::{Accept, Name};
+use crate::request::Accept;
 use crate::tools::{Host, Policy};
 
 const NOT_ON_PATH: &str = "it is not on the PATH; name its file, as in `./program`";
@@ -97,13 +99,11 @@ impl Options {
         &self,
         node: &Host,
         accept: Option<Accept>,
-        data_dir: &Path,
+        store: &Store<'_>,
     ) -> Result<Host, Failure> {
-        let accept = Whose::or_variable(accept)?;
-        let host = node.max_age(self.max_age.unwrap_or(DEFAULT_MAX_AGE));
-        let host = if let Some(accept) = accept { host.accept(accept) } else { host };
-        let host = for_commands(host, data_dir).await;
-        Ok(if self.local { host.scope(local_scope(data_dir)?) } else { host })
+        store
+            .narrow(node.max_age(self.max_age.unwrap_or(DEFAULT_MAX_AGE)), accept, self.local)
+            .await
     }
 
     fn part_cache(&self, host: &Host, data_dir: &Path, policy: Policy) -> Option<PartCache> {
@@ -208,20 +208,23 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         question.turns = TurnOptions { project_files, may_put_off };
     }
     let tell_map = |skipped| job.is_some_and(|job| job.report(skipped).is_ok());
+    let store = Store::find(node, &question.dirs.workspace)?;
+    // The jobs of `map` have a limit of their own.
+    question.agents = store.agents.clone().filter(|_| job.is_none());
     let question = Arc::new(question);
-    let data_dir = node.data.resolve()?;
+    let data_dir = store.dir.clone();
     let runtime = match runtime() {
         Err(error) if !must_not_run => return uncached(error.into(), true),
         runtime => runtime?,
     };
     runtime.block_on(async {
-        let host = match node.connect().await {
+        let host = match store.connect().await {
             Ok(host) => host,
             Err(error) if must_not_run => return Err(error),
             Err(error) => return uncached(error.into(), is_news(&data_dir, UNREACHABLE_MARKER)),
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
-        let host = options.host(&host, invocation.accept, &data_dir).await?;
+        let host = options.host(&host, invocation.accept, &store).await?;
         if job.is_none() && (is_verbose || options.explain || host.accepted().is_some()) {
             warn_of_unknown_labels(&host).await;
         }
@@ -231,12 +234,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         if options.forget {
             return forget(&host, &data_dir, &question).await;
         }
-        let on_wait = |runner: &str| {
-            if is_verbose {
-                note!("evalmesh: waiting for the same command in {}", one_line(runner));
-            }
-        };
-        let _promise = node.promise_to_restart(&data_dir);
+        let on_wait = |wait: Wait<'_>| note_wait(wait, &question, is_verbose);
+        let _promise = store.promise_to_restart();
         let parts = options.part_cache(&host, &data_dir, policy);
         let running = Box::pin(commands::run(&host, &data_dir, &question, policy, parts, &on_wait));
         match logging::apart_from_output(running).await {
@@ -271,11 +270,12 @@ pub(super) async fn project_files(node: &NodeArgs) -> Option<Digest> {
     if std::env::var_os(NESTED_RUN_VAR).is_some() {
         return None;
     }
-    let status = node.connect().await.ok()?.status().await.ok()?;
+    let store = Store::find(node, &current_dir().ok()?).ok()?;
+    let status = store.connect().await.ok()?.status().await.ok()?;
     status.fleet?;
     // The files are the same for all commands, and that of the jobs may be a placeholder.
     let question = parse_question(&["/bin/sh".into()]).ok()??;
-    Some(commands::project_files(&node.data.resolve().ok()?, &question))
+    Some(commands::project_files(&store.dir, &question))
 }
 
 fn failure(error: RunError, program: &Path) -> Failure {
@@ -425,6 +425,20 @@ fn note_differences(outcome: &Outcome, verbosity: Verbosity) {
     }
 }
 
+/// An agent is always told, or it would take the wait for a hang of its tests.
+fn note_wait(wait: Wait<'_>, question: &Question, is_verbose: bool) {
+    let text = match wait {
+        Wait::SameCommand(runner) => format!("waiting for the same command in {runner}"),
+        Wait::Slot(holders) => format!("waiting for a free slot, behind {holders}"),
+        Wait::GivenUp(time) => {
+            format!("no slot was free for {}; running anyway", text::format_duration(time))
+        }
+    };
+    if is_verbose || question.agent().is_some() {
+        note!("evalmesh: {}", one_line(&text));
+    }
+}
+
 fn note_withheld(names: &[String]) {
     if !names.is_empty() {
         note!("evalmesh: {}", one_line(&text::withheld(names)));
@@ -453,23 +467,25 @@ fn try_to_observe_build(
     options: &Options,
     node: &NodeArgs,
 ) -> Result<(Outcome, Arc<Question>), Unobserved> {
-    let question = Arc::new(parse_question(argv)?.ok_or(Unobserved::NotText)?);
+    let question = parse_question(argv)?.ok_or(Unobserved::NotText)?;
     if let Some(obstacle) = observe::obstacle() {
         return Err(Unobserved::Obstacle(obstacle));
     }
     if let Some(limit) = commands::tight_limit() {
         return Err(Unobserved::Limit(limit));
     }
-    let data_dir = node.data.resolve()?;
+    let store = Store::find(node, &question.dirs.workspace)?;
+    let data_dir = store.dir.clone();
+    let question = Arc::new(Question { agents: store.agents.clone(), ..question });
     let outcome = runtime()?.block_on(async {
         let mut parts = None;
         if !options.no_parts {
-            match async { options.host(&node.connect().await?, None, &data_dir).await }.await {
+            match async { options.host(&store.connect().await?, None, &store).await }.await {
                 Ok(host) => parts = options.part_cache(&host, &data_dir, Policy::Normal),
                 Err(error) => tracing::debug!(%error, "the build has no parts"),
             }
         }
-        let _promise = parts.as_ref().and_then(|_| node.promise_to_restart(&data_dir));
+        let _promise = parts.as_ref().and_then(|_| store.promise_to_restart());
         let running = Box::pin(commands::observe_build(&data_dir, &question, parts));
         logging::apart_from_output(running).await
     })?;
@@ -480,17 +496,6 @@ fn try_to_observe_build(
 fn is_news(data_dir: &Path, marker: &str) -> bool {
     let marker = fs::File::create_new(data_dir.join(marker));
     !marker.is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
-}
-
-/// The namespace for `--local`, derived from the node's secret key. It is hashed into the id of
-/// each question, so other machines cannot compute the id to ask for the answer.
-fn local_scope(data_dir: &Path) -> Result<Name, Failure> {
-    // Changing this text would orphan all local answers.
-    let context = "evalmesh 2026-12-23 answers of one machine";
-    let key =
-        crate::node::secret(data_dir).map_err(|error| Failure::unreadable(data_dir, &error))?;
-    let secret = Digest::from_bytes(blake3::derive_key(context, &key));
-    Ok(format!("local-{secret}").parse().map_err(EvalError::from)?)
 }
 
 /// The question that a command line asks. `None` if the line is not UTF-8.
@@ -509,12 +514,12 @@ fn parse_question(argv: &[OsString]) -> Result<Option<Question>, Failure> {
     Question::new(text, current_dir()?).map_err(settings_failure)?.ok_or_else(missing).map(Some)
 }
 
-fn current_dir() -> Result<PathBuf, Failure> {
+pub(super) fn current_dir() -> Result<PathBuf, Failure> {
     std::env::current_dir()
         .map_err(|error| Failure::unreadable(Path::new("the current directory"), &error))
 }
 
-fn settings_failure(error: SettingsError) -> Failure {
+pub(super) fn settings_failure(error: SettingsError) -> Failure {
     match error {
         SettingsError::Unreadable(path, error) => Failure::unreadable(&path, &error),
         SettingsError::Invalid { path, line, cause } => {
@@ -522,52 +527,6 @@ fn settings_failure(error: SettingsError) -> Failure {
             Failure::new(exit::INPUT, message, "docs/reference/evalmesh-toml.md has the settings")
         }
     }
-}
-
-/// Replaces this process with the command, uncached. Returns only on failure.
-fn run_unobserved(
-    argv: &[OsString],
-    timeout: Option<Duration>,
-    withheld: &[OsString],
-) -> Result<u8, Failure> {
-    if let Some(timeout) = timeout {
-        // After `exec` nothing of evalmesh is left to enforce the timeout, so `timeout(1)` does.
-        let time = format!("{}s", timeout.as_secs_f64());
-        let argv: Vec<_> =
-            ["timeout".into(), time.into()].into_iter().chain(argv.to_vec()).collect();
-        return run_unobserved(&argv, None, withheld);
-    }
-    let name = Path::new(&argv[0]);
-    let program = match find_program(name) {
-        Some(program) => program,
-        // The system says what is wrong with it.
-        None if argv[0].as_encoded_bytes().contains(&b'/') => PathBuf::from(name),
-        None => {
-            let message = format!("there is no program {}", name.display());
-            return Err(Failure::new(exit::NO_PROGRAM, message, NOT_ON_PATH));
-        }
-    };
-    exec(&program, argv, withheld)
-}
-
-/// Replaces this process with `program`. Returns only on failure.
-pub(super) fn exec(
-    program: &Path,
-    argv: &[OsString],
-    withheld: &[OsString],
-) -> Result<u8, Failure> {
-    use std::os::unix::process::CommandExt;
-
-    let (cwd, path) = (std::env::current_dir().unwrap_or_default(), std::env::var_os("PATH"));
-    let spelled = observe::spelled_program(program, &argv[0], path.as_deref(), &cwd);
-    let mut command = std::process::Command::new(spelled);
-    observe::restore_startup_state(&mut command);
-    crate::node::bucket_calls::withhold_key(&mut command);
-    for name in withheld {
-        command.env_remove(name);
-    }
-    let error = command.arg0(&argv[0]).args(&argv[1..]).exec();
-    Err(Failure::no_program(program, &error))
 }
 
 #[cfg(test)]

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::store::Store;
 use super::text::age_and_node;
-use super::{DEFAULT_MAX_AGE, local_scope, parse_question};
+use super::{DEFAULT_MAX_AGE, parse_question};
 use crate::cli::names::{Names, Whose, warn_of_unknown_labels};
 use crate::cli::node_args::NodeArgs;
-use crate::cli::stale_node::for_commands;
 use crate::cli::{Failure, exit, print_text, printable, runtime};
+use crate::client::directory;
 use crate::commands::explain;
 use crate::commands::explain::Ran;
 use crate::record::Record;
@@ -47,21 +48,18 @@ pub(in crate::cli) struct Args {
 
 /// Prints the verdict, or which inputs have changed since the command ran.
 pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
-    let data_dir = args.node.data.resolve()?;
     // A question describes the command to the cache; verdicts are looked up by it.
     let Some(question) = parse_question(&args.argv)? else {
         return Err(Failure::new(exit::USAGE, "the command is not UTF-8", None));
     };
+    let store = Store::find(&args.node, &question.dirs.workspace)?;
     // The verdict with its record, or the reasons why there is none.
     let found = runtime()?.block_on(async {
-        let host = args.node.connect().await?.max_age(args.max_age.unwrap_or(DEFAULT_MAX_AGE));
-        let accept = Whose::or_variable(Whose::resolve(args.accept.as_ref(), &args.node.data)?)?;
-        let host = if let Some(accept) = accept { host.accept(accept) } else { host };
-        let host = for_commands(host, &args.node.data.resolve()?).await;
+        let host = store.connect().await?.max_age(args.max_age.unwrap_or(DEFAULT_MAX_AGE));
+        let accept = Whose::resolve(args.accept.as_ref(), &args.node.data)?;
+        let host = store.narrow(host, accept, args.local).await?;
         warn_of_unknown_labels(&host).await;
-        // `run --local` stores verdicts in a namespace (scope) that only this machine can compute.
-        let host = if args.local { host.scope(local_scope(&data_dir)?) } else { host };
-        Ok::<_, Failure>(match explain::ran(&host, &data_dir, &question).await? {
+        Ok::<_, Failure>(match explain::ran(&host, &store.dir, &question).await? {
             Ok(ran) => match host.record_of(ran.id).await? {
                 Some(record) => Ok((record, ran)),
                 None => Err(vec!["its answer has just been retracted".to_owned()]),
@@ -70,7 +68,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         })
     })?;
     let (is_green, object, line) = match &found {
-        Ok((record, ran)) => describe(record, ran, &Names::saved(&data_dir)),
+        Ok((record, ran)) => describe(record, ran, &Names::saved(&store.dir)),
         Err(reasons) => {
             let line = format!("never on these files: {}", reasons.join(", "));
             (false, json!({ "green": false, "differs": reasons }), line)
@@ -105,6 +103,9 @@ fn describe(record: &Record, ran: &Ran, names: &Names) -> (bool, serde_json::Val
     if !caveats.is_empty() {
         line = format!("{line}, but {}", caveats.join("; "));
         object["differs"] = json!(caveats);
+    }
+    if record.producer == directory::PRODUCER {
+        return (is_green, object, line);
     }
     (is_green, object, format!("{line}; its output: evalmesh get {}", verdict.output))
 }

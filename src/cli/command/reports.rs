@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::store::Store;
 use super::text::{age_and_node, format_duration, one_line};
 use crate::cassette::Selection;
 use crate::cli::names::Names;
@@ -52,7 +53,9 @@ pub(in crate::cli) fn saved(args: &SavedArgs) -> Result<u8, Failure> {
         })?;
         return print_text(&overview::saved_by_fleet(machines, args.json)).map(|()| exit::OK);
     }
-    let Savings { saved_ms, commands, models, .. } = overview::savings(&data_dir)?;
+    let mut savings = overview::savings(&data_dir)?;
+    crate::cli::agents::report::add_savings(&mut savings, &data_dir);
+    let Savings { saved_ms, commands, models, .. } = savings;
     if args.json {
         let object = json!({ "saved_ms": saved_ms, "commands": commands, "models": models });
         return print_text(&format!("{object}\n")).map(|()| exit::OK);
@@ -86,14 +89,17 @@ fn model_table(models: &[Model]) -> String {
 /// `evalmesh flaky`: lists commands that ended differently with the same inputs, and keys of the
 /// build cache that got two values.
 pub(in crate::cli) fn flaky(args: &Args) -> Result<u8, Failure> {
-    let data_dir = args.node.data.resolve()?;
+    let store = Store::find(&args.node, &std::env::current_dir().unwrap_or_default())?;
     let kind = FLAKY.parse().map_err(EvalError::from)?;
     let (disagreements, records, names) = runtime()?.block_on(async {
-        let node = args.node.connect().await?;
+        let node = store.connect().await?;
+        if store.sandbox().is_some() {
+            return Ok((node.disagreements().await?, Vec::new(), Names::saved(&store.dir)));
+        }
         let records = node.call(calls::select(Selection::Kind(kind), MAX_FLAKY)).await?;
         Ok::<_, Failure>((node.disagreements().await?, records, Names::ask(&node).await?))
     })?;
-    let copies = ArgumentCopies::in_directory(&data_dir);
+    let copies = ArgumentCopies::in_directory(&store.dir);
     let rows = disagreements.iter().take(MAX_FLAKY).map(|it| describe(it, &names, &copies));
     print_text(&rows.collect::<Result<String, _>>()?)?;
     let row = |record: &Record| {
@@ -124,6 +130,9 @@ fn describe(
         if by == other { "before".to_owned() } else { format!("on {}", names.label(*other)) };
     // Only the machine that ran a command has its arguments.
     let title = one_line(&copies.of(id).unwrap_or_else(|| program.clone()));
+    if *by == crate::client::directory::PRODUCER {
+        return Ok(format!("{age} ago in a sandbox, unlike before  {title}\n"));
+    }
     Ok(format!(
         "{age} ago on {}, unlike {unlike}  {title}\n    evalmesh get {id}\n",
         names.label(*by)

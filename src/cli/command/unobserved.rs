@@ -1,8 +1,13 @@
-//! Why a command runs without being observed, and so without a lookup or a record.
+//! Runs a command without observing it, and so without a lookup or a record, and says why.
 
-use crate::cli::Failure;
-use crate::commands::RunError;
-use crate::observe::Obstacle;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::NOT_ON_PATH;
+use crate::cli::{Failure, exit};
+use crate::commands::{NESTED_RUN_VAR, RunError, agents, find_program, without_shims};
+use crate::observe::{self, Obstacle};
 
 /// "It" is the command.
 #[derive(Debug, thiserror::Error)]
@@ -37,4 +42,58 @@ impl From<Failure> for Unobserved {
 fn first_line(failure: &Failure) -> String {
     let text = failure.to_string();
     text.lines().next().unwrap_or_default().trim_start_matches("evalmesh: ").to_owned()
+}
+
+/// Replaces this process with the command, uncached. Returns only on failure.
+pub(super) fn run_unobserved(
+    argv: &[OsString],
+    timeout: Option<Duration>,
+    withheld: &[OsString],
+) -> Result<u8, Failure> {
+    if let Some(timeout) = timeout {
+        // After `exec` nothing of evalmesh is left to enforce the timeout, so `timeout(1)` does.
+        let time = format!("{}s", timeout.as_secs_f64());
+        let argv: Vec<_> =
+            ["timeout".into(), time.into()].into_iter().chain(argv.to_vec()).collect();
+        return run_unobserved(&argv, None, withheld);
+    }
+    let name = Path::new(&argv[0]);
+    let program = match find_program(name) {
+        Some(program) => program,
+        // The system says what is wrong with it.
+        None if argv[0].as_encoded_bytes().contains(&b'/') => PathBuf::from(name),
+        None => {
+            let message = format!("there is no program {}", name.display());
+            return Err(Failure::new(exit::NO_PROGRAM, message, NOT_ON_PATH));
+        }
+    };
+    exec(&program, argv, withheld)
+}
+
+/// Replaces this process with `program`. Returns only on failure.
+pub(in crate::cli) fn exec(
+    program: &Path,
+    argv: &[OsString],
+    withheld: &[OsString],
+) -> Result<u8, Failure> {
+    use std::os::unix::process::CommandExt;
+
+    let (cwd, path) = (std::env::current_dir().unwrap_or_default(), std::env::var_os("PATH"));
+    let spelled = observe::spelled_program(program, &argv[0], path.as_deref(), &cwd);
+    let mut command = std::process::Command::new(spelled);
+    observe::restore_startup_state(&mut command);
+    crate::node::bucket_calls::withhold_key(&mut command);
+    // An agent has shims for interpreters, which look for themselves on the `PATH`, and for tools
+    // whose version managers would lead back to the shim.
+    if std::env::var_os(agents::AGENT_VAR).is_some() && std::env::var_os(NESTED_RUN_VAR).is_none() {
+        command.envs(path.map(|_| ("PATH", without_shims())));
+        for (name, _) in std::env::vars_os().filter(|(name, it)| agents::is_for_shell(name, it)) {
+            command.env_remove(name);
+        }
+    }
+    for name in withheld {
+        command.env_remove(name);
+    }
+    let error = command.arg0(&argv[0]).args(&argv[1..]).exec();
+    Err(Failure::no_program(program, &error))
 }

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::path::Path;
+use std::time::Duration;
 
 use serde_json::json;
 
@@ -40,13 +42,20 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
+    let sandboxes = Sandboxes::read(&directory);
+    let row = sandboxes.as_ref().map(Sandboxes::row).unwrap_or_default();
     let text = runtime()?.block_on(async {
         let mut notice = tokio::task::JoinSet::new();
         notice.spawn(async {
             tokio::time::sleep(super::doctor::PATIENCE).await;
             crate::cli::note!("evalmesh: still waiting for the node (hint: run `evalmesh doctor`)");
         });
-        let node = running_node(&directory).await?;
+        let node = running_node(&directory).await;
+        // Agents in sandboxes start no node.
+        if node.is_err() && args.format == Format::Text {
+            print_text(&row)?;
+        }
+        let node = node?;
         let bucket = bucket::status(&node, BucketCall::Status).await;
         let status = node.call(calls::status()).await?;
         let commit = match node.call_if_known(calls::commit()).await? {
@@ -59,7 +68,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
         let copies = node.call_if_known(calls::copies()).await?.flatten();
         if args.format == Format::Json {
             let running = node.call_if_known(calls::in_flight()).await?.unwrap_or_default();
-            return json(
+            let mut value = json(
                 &status,
                 &commit,
                 &names,
@@ -67,9 +76,12 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
                 copies,
                 overview.as_ref(),
                 bucket.as_ref(),
-            );
+            )?;
+            value["sandboxes"] = json!(sandboxes);
+            return Ok::<_, Failure>(format!("{value:#}\n"));
         }
         let mut text = head(&status, &names, copies, overview.as_ref(), bucket.as_ref());
+        text.push_str(&row);
         if args.verbose {
             text = format!("{text}\n{}", details(&status, &commit, &names));
         }
@@ -77,6 +89,37 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     })?;
     print_text(&text)?;
     Ok(exit::OK)
+}
+
+/// The commands of coding agents that have run without the node.
+#[derive(serde::Serialize)]
+struct Sandboxes {
+    hits: u64,
+    misses: u64,
+    saved_ms: u64,
+}
+
+impl Sandboxes {
+    #[cfg(unix)]
+    fn read(data_dir: &Path) -> Option<Self> {
+        let counts = crate::commands::agents::AgentsDir::beside(data_dir).counts()?;
+        Some(Self {
+            hits: counts.total.hits,
+            misses: counts.misses,
+            saved_ms: counts.total.saved_ms,
+        })
+    }
+
+    #[cfg(not(unix))]
+    fn read(_: &Path) -> Option<Self> {
+        None
+    }
+
+    fn row(&self) -> String {
+        let calls = self.hits.saturating_add(self.misses);
+        let saved = brief(millis(Duration::from_millis(self.saved_ms)));
+        format!("sandboxes  {} of {calls} commands were hits; {saved} saved\n", self.hits)
+    }
 }
 
 /// What a person asks first. An older node has no `overview`.
@@ -143,7 +186,7 @@ fn json(
     copies: Option<Copies>,
     overview: Option<&Overview>,
     bucket: Option<&BucketStatus>,
-) -> Result<String, Failure> {
+) -> Result<serde_json::Value, Failure> {
     let mut value = serde_json::to_value(status).map_err(|error| {
         Failure::new(exit::FAILED, format!("cannot print the status: {error}"), None)
     })?;
@@ -179,7 +222,7 @@ fn json(
         value["calls"] =
             json!({ "since": since, "total": total, "last_day": last_day, "kinds": kinds });
     }
-    Ok(format!("{value:#}\n"))
+    Ok(value)
 }
 
 /// The node's fleet and role. Members accept each other's answers; a reader may only fetch them.

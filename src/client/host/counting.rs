@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::{Host, Inner};
-use crate::client::connection::Connection;
 use crate::client::silence::sleep;
 use crate::error::EvalError;
 use crate::node::activity::{ActivityCall, Credit, Lookup};
@@ -36,18 +35,18 @@ impl Host {
 
     /// Counts a call without waiting. Another process is told in batches.
     pub(crate) fn count(&self, lookup: Lookup) {
-        match self.connection() {
-            Connection::InProcess(node) => node.count(lookup),
-            Connection::OtherProcess(_) => self.enqueue(|queue| queue.lookups.push(lookup)),
+        match self.connection().local() {
+            Some(node) => node.count(lookup),
+            None => self.enqueue(|queue| queue.lookups.push(lookup)),
         }
     }
 
     /// As [`Self::count`].
     #[cfg(feature = "cli")]
     pub(crate) fn credit(&self, credit: Credit) {
-        match self.connection() {
-            Connection::InProcess(node) => node.credit(credit),
-            Connection::OtherProcess(_) => self.enqueue(|queue| queue.credits.push(credit)),
+        match self.connection().local() {
+            Some(node) => node.credit(credit),
+            None => self.enqueue(|queue| queue.credits.push(credit)),
         }
     }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client::Host;
+use crate::client::connection::Connection;
 use crate::client::{Policy, Redaction};
 use crate::error::EvalError;
 use crate::eval::{Answer, AnswerFuture, Eval};
@@ -82,9 +83,11 @@ impl Eval for Host {
 impl Host {
     /// The id of the node; see [`Node::id`].
     pub async fn id(&self) -> Result<crate::id::NodeId, EvalError> {
-        match self.connection().local().map(Node::id) {
-            Some(id) => Ok(id),
-            None => Ok(self.status().await?.node),
+        match self.connection() {
+            Connection::InProcess(node) => Ok(node.id()),
+            #[cfg(all(unix, feature = "cli"))]
+            Connection::Directory(_) => Ok(crate::client::directory::PRODUCER),
+            Connection::OtherProcess(_) => Ok(self.status().await?.node),
         }
     }
 

@@ -299,6 +299,7 @@ impl<'a> Profiles<'a> {
 
     pub(crate) fn is_ambient(self, variable: &str) -> bool {
         self.iter().any(|profile| any_matches(&profile.ambient, variable))
+            || crate::commands::agents::shell::is_git_trust(variable)
     }
 
     /// Whether a file has the name of one that tells later runs how the last one ended.

@@ -95,6 +95,14 @@ impl Project {
         is_check(&self.profiles().of_line(argv), is_listed)
     }
 
+    /// The programs that have checks or builds. Some are patterns.
+    pub(crate) fn programs_with_checks(&self) -> impl Iterator<Item = &str> {
+        let profiles =
+            self.profiles().iter().filter(|it| !it.checks.is_empty() || !it.builds.is_empty());
+        let listed = self.checks.iter().filter_map(|check| check.split(' ').next());
+        profiles.flat_map(|it| &it.programs).map(String::as_str).chain(listed)
+    }
+
     /// The input patterns for the longest matching command prefix, which is the last one in sort
     /// order.
     pub(crate) fn inputs(&self, argv: &[String]) -> Option<&[Glob]> {

@@ -21,6 +21,7 @@ use super::search_path::{self, SearchPath};
 use super::streams::Streams;
 use super::variables::{self, JOBSERVER, LAYOUT, SHELL_VARIABLES, UNLISTED_VARIABLES, Variables};
 use super::way;
+use crate::commands::agents;
 use crate::commands::config::part::{Part, PartKind, PartRule, TestFile};
 use crate::commands::config::patterns::{Glob, any_matches};
 use crate::commands::config::profile;
@@ -74,6 +75,10 @@ pub(crate) struct Question {
     pub(crate) embedding: Option<Embedding>,
     /// Set if it runs within another command.
     pub(crate) part: Option<Part>,
+    /// Set on a machine that is set up for coding agents. It is not part of any key.
+    pub(crate) agents: Option<agents::Context>,
+    /// Set if it is asked on behalf of an agent's shell.
+    pub(crate) view: Option<agents::View>,
 }
 
 /// How a job of `evalmesh map` takes turns with other runs. It is not part of any answer's key.
@@ -103,6 +108,16 @@ impl Question {
     /// program is not found.
     pub(crate) fn new(argv: Vec<String>, cwd: PathBuf) -> Result<Option<Self>, SettingsError> {
         Self::with_embedding(argv, cwd, None)
+    }
+
+    /// The same for a command that is only looked up, and whose program may be on another `PATH`.
+    pub(crate) fn without_program(
+        argv: &[String],
+        cwd: &Path,
+    ) -> Result<Option<Self>, SettingsError> {
+        let shell =
+            Self::new(vec!["/bin/sh".to_owned()], cwd.to_owned())?.filter(|_| !argv.is_empty());
+        Ok(shell.map(|it| Self { is_check: it.project.is_check(argv), argv: argv.to_vec(), ..it }))
     }
 
     pub(crate) fn with_embedding(
@@ -155,6 +170,8 @@ impl Question {
             is_fresh: false,
             embedding,
             part: None,
+            agents: None,
+            view: None,
         }))
     }
 
@@ -235,6 +252,8 @@ impl Question {
             is_fresh: self.is_fresh,
             embedding,
             part: Some(part),
+            agents: None,
+            view: None,
         }
         .with_narrow_key()
     }
@@ -343,8 +362,8 @@ impl Question {
 
     /// The variables of this process that `evalmesh.toml` keeps from the command.
     pub(crate) fn withheld_variables(&self) -> Vec<OsString> {
-        let names = std::env::vars_os().map(|(name, _)| name);
-        names.filter(|name| !self.project.passes(name)).collect()
+        let all = std::env::vars_os().filter(|(name, value)| !agents::is_for_shell(name, value));
+        all.map(|(name, _)| name).filter(|name| !self.project.passes(name)).collect()
     }
 
     /// Those of them that a failure may be due to, and that were not withheld by name.
@@ -386,14 +405,24 @@ impl Question {
         self.test_file().map_or_else(|| self.line(), |file| file.name.clone())
     }
 
+    /// The coding agent from whose shell it was started.
+    pub(crate) fn agent(&self) -> Option<&str> {
+        self.agents.as_ref()?.agent.as_deref()
+    }
+
     /// What to execute, in the form that the `observe` module takes.
     pub(crate) fn command(&self) -> observe::Command {
+        // Claude Code appends all output to a file of its own. One in the project may be read.
+        let mut outputs =
+            ["/dev/stdout", "/dev/stderr"].into_iter().flat_map(std::fs::canonicalize);
         observe::Command {
             program: self.program.clone(),
             args: self.argv.iter().map(OsString::from).collect(),
             env: self.env.clone(),
             cwd: self.cwd.clone(),
             has_empty_stdin: self.streams.has_empty_stdin,
+            pipes_appended_output: self.agent().is_some()
+                && !outputs.any(|file| file.starts_with(&self.dirs.workspace)),
         }
     }
 
@@ -469,6 +498,7 @@ fn add_escaped_paths(variables: &mut Variables, dirs: &BaseDirs) {
 /// The variables that a command gets from this process, and what of them is in its key.
 fn environment(project: &Project, dirs: &BaseDirs) -> (Vec<(OsString, OsString)>, Variables) {
     let mut env: Vec<_> = std::env::vars_os().filter(|(name, _)| project.passes(name)).collect();
+    env.retain(|(name, value)| !agents::is_for_shell(name, value));
     env.push((NESTED_RUN_VAR.into(), "1".into()));
     // The command's `PATH` has no wrapper directories.
     if let Some((_, value)) = env.iter_mut().find(|(name, _)| name == "PATH") {

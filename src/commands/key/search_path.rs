@@ -173,6 +173,11 @@ pub(crate) fn find_program(program: &Path) -> Option<PathBuf> {
     current().locate(program, Path::new(".")).map(|(path, _)| path)
 }
 
+/// The value of the `PATH` without wrapper directories.
+pub(crate) fn without_shims() -> OsString {
+    current().text()
+}
+
 pub(crate) fn is_program(path: &Path) -> bool {
     path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
 }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::locations::portable_text;
 use super::search_path;
 use crate::client::Redaction;
+use crate::commands::agents::shell;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::Profiles;
 use crate::id::Digest;
@@ -45,8 +46,11 @@ impl Variables {
             if name == "PATH" && search_path::current().is_plain() {
                 return None;
             }
-            if !profiles.is_ambient(&name) {
-                return Some((name, fingerprint(Some(value), dirs)));
+            // A command may give its parts other settings for git than those of the sandbox.
+            let is_for_git =
+                shell::is_git_trust(&name) && std::env::var_os(&name).as_ref() != Some(value);
+            if is_for_git || !profiles.is_ambient(&name) {
+                return Some((name, fingerprint(Some(&shell::without_credentials(value)), dirs)));
             }
             let counts = profiles.iter().any(|profile| any_matches(&profile.ambient_if_set, &name));
             (counts && !value.is_empty()).then(|| (name, Digest::of(b"set")))

@@ -110,7 +110,7 @@ pub(crate) struct Cache<'a> {
     /// The states that it has found so far. They are those from before the command's run.
     pub(crate) states: Vec<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
-    fingerprints: Fingerprints,
+    pub(crate) fingerprints: Fingerprints,
     looked_up_at: SystemTime,
     /// How long the command took when the newest of its lists was recorded.
     pub(crate) took_before: Option<Duration>,
@@ -239,7 +239,10 @@ impl<'a> Cache<'a> {
         let (key, dirs) = (self.key(scope), &self.question.dirs);
         let new: Vec<_> = inputs.iter().filter(|it| !self.fingerprints.contains_key(it)).collect();
         for (input, fingerprint) in new.iter().zip(input::fingerprints(&new, dirs)) {
-            let own = input.fingerprint_in_part(self.question);
+            let own = match &self.question.view {
+                Some(view) => view.fingerprint(input, self.question),
+                None => input.fingerprint_in_part(self.question),
+            };
             self.fingerprints.insert((*input).clone(), own.unwrap_or(fingerprint));
         }
         let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));

@@ -12,6 +12,7 @@ use crate::client::Host;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::question::Question;
+use crate::commands::reasons::doubt::Doubt;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::Manifest;
@@ -72,6 +73,25 @@ pub(crate) async fn ran(
     };
     history.save_hashes();
     Ok(found)
+}
+
+/// Whether [`ran`] finds a pass with the same variables. This reads no answer, so it cannot tell
+/// that a replay would replace the targets of another build.
+pub(crate) async fn is_green(
+    host: &Host,
+    data_dir: &Path,
+    question: &Question,
+) -> Result<bool, EvalError> {
+    let history = History::open(data_dir, &question.dirs.workspace);
+    let found = find_verdict(&mut Cache::new(host, question), &history).await?;
+    history.save_hashes();
+    let Some(Ran { verdict, other_variables: None, .. }) = found else { return Ok(false) };
+    // The other doubts only keep a pass from being shared, and a further run would not end them.
+    let has_tested_other_files =
+        matches!(verdict.doubt, Some(Doubt::Outdated { .. } | Doubt::OtherCheckout(_)));
+    Ok(verdict.status == 0
+        && !has_tested_other_files
+        && verdict.kept_build(question, &history).is_none())
 }
 
 /// Says whether `evalmesh run` would replay the command, by the same lookup, and if not, why.

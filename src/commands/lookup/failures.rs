@@ -50,6 +50,9 @@ pub(crate) enum Environment<'a> {
 
 impl<'a> Environment<'a> {
     pub(super) fn of(question: &'a Question) -> Self {
+        if question.view.is_some() {
+            return Self::Unknown;
+        }
         if question.part.is_some() { Self::OfPart(question) } else { Self::OfProcess }
     }
 

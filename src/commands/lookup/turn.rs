@@ -6,6 +6,7 @@
 //!
 //! Invariant: waiting only saves work. Whatever goes wrong here, the command runs.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,8 @@ pub(crate) struct Turn<'a> {
     host: &'a Host,
     key: Digest,
     may_put_off: bool,
+    /// Names the run in a sandbox, where its process id says nothing to others.
+    sandbox: Option<PathBuf>,
 }
 
 /// What came of asking for a turn.
@@ -85,7 +88,13 @@ impl<'a> Turn<'a> {
     pub(crate) fn first(host: &'a Host, question: &Question) -> Self {
         let key = Key::new("turn").and(question.key()).and(question.surroundings());
         let files = question.turns.project_files.unwrap_or_else(|| project_files(question));
-        Self { host, key: key.and(files).finish(), may_put_off: question.turns.may_put_off }
+        let is_sandboxed = question.agents.as_ref().is_some_and(|it| it.is_sandboxed);
+        Self {
+            host,
+            key: key.and(files).finish(),
+            may_put_off: question.turns.may_put_off,
+            sandbox: is_sandboxed.then(|| question.cwd.clone()),
+        }
     }
 
     /// Takes the turn, or waits for whoever has it. `on_wait` is told who that is.
@@ -117,7 +126,10 @@ impl<'a> Turn<'a> {
     pub(crate) async fn keep_alive(&self) -> ! {
         let host =
             String::from_utf8_lossy(rustix::system::uname().nodename().to_bytes()).into_owned();
-        let runner = format!("process {} on {host}", std::process::id());
+        let runner = match &self.sandbox {
+            Some(dir) => dir.display().to_string(),
+            None => format!("process {} on {host}", std::process::id()),
+        };
         loop {
             sleep(BEAT_INTERVAL).await;
             let beat = async {

@@ -34,6 +34,7 @@ pub(crate) fn stand_in(
         env: env.clone(),
         cwd: cwd.clone(),
         has_empty_stdin: streams.has_empty_stdin,
+        pipes_appended_output: false,
     };
     let identity = Identity::current();
     let is_leader = observe::leads_process_group();

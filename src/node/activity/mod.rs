@@ -42,6 +42,8 @@ use self::metrics::Counters;
 pub(crate) use self::overview::{Disk, Machine, Overview, Problem, Summary, TURN_KIND};
 #[cfg(feature = "cli")]
 pub(crate) use self::roles::{BUCKET_KEY_ROLE, MachineRole};
+#[cfg(all(unix, feature = "cli"))]
+pub(crate) use self::savings::PARTS_OF;
 #[cfg(feature = "cli")]
 pub(crate) use self::savings::{BuildTool, Model, SavedCommand, Savings};
 use super::Node;

@@ -10,7 +10,7 @@ use super::history::{History, ModelUsage};
 use super::lookup::Kind;
 
 /// Precedes a command line in the row for its cached parts.
-pub(super) const PARTS_OF: &str = "parts of ";
+pub(crate) const PARTS_OF: &str = "parts of ";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Savings {

@@ -124,7 +124,7 @@ fn run_in(
     // and regular `files` afterwards. With `relays`, the supervisor takes over the copying if
     // background processes outlive us.
     let Outputs { captured, relays, child_fds, files, is_lost } =
-        Outputs::open(streams, is_of_stand_in)?;
+        Outputs::open(streams, is_of_stand_in, command.pipes_appended_output)?;
     // The control pipe carries signals to the supervisor. The status pipe returns the wait status.
     let (control_reader, control_writer) = pipe_with(PipeFlags::CLOEXEC)?;
     let (status_reader, status_writer) = pipe_with(PipeFlags::CLOEXEC)?;

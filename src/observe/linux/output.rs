@@ -160,12 +160,16 @@ impl Outputs {
     /// Opens what the command gets in place of our standard output and error. If both are the same
     /// file, pipe or terminal, it gets one for both: this keeps the order of what it writes. Files
     /// that `are_shared` with other writers cannot be read back, so they get a pipe too.
-    pub(super) fn open([_, stdout, stderr]: Streams<'_>, are_shared: bool) -> io::Result<Self> {
-        let out = Stream::open(Channel::Stdout, stdout, are_shared)?;
+    pub(super) fn open(
+        [_, stdout, stderr]: Streams<'_>,
+        are_shared: bool,
+        pipes_appended: bool,
+    ) -> io::Result<Self> {
+        let out = Stream::open(Channel::Stdout, stdout, are_shared, pipes_appended)?;
         let err = if is_same_file(stdout, stderr) && !out.is_lost && can_capture(stderr)? {
             Stream::direct(out.child_fd.as_fd())?
         } else {
-            Stream::open(Channel::Stderr, stderr, are_shared)?
+            Stream::open(Channel::Stderr, stderr, are_shared, pipes_appended)?
         };
         Ok(Self {
             is_lost: out.is_lost || err.is_lost,
@@ -187,11 +191,19 @@ struct Stream {
 }
 
 impl Stream {
-    fn open(channel: Channel, real: BorrowedFd<'_>, is_shared: bool) -> io::Result<Self> {
+    fn open(
+        channel: Channel,
+        real: BorrowedFd<'_>,
+        is_shared: bool,
+        pipes_appended: bool,
+    ) -> io::Result<Self> {
         if !can_capture(real)? {
             return Ok(Self { is_lost: true, ..Self::direct(real)? });
         }
-        if !is_shared && let Some(file) = OutputFile::new(channel, real)? {
+        if !is_shared
+            && let Some(file) = OutputFile::new(channel, real)?
+            && (file.start.is_some() || !pipes_appended)
+        {
             return Ok(Self { file: Some(file), ..Self::direct(real)? });
         }
         let (relay, child_fd) = open_capture(real, is_shared)?;

@@ -125,6 +125,7 @@ impl Test {
             env: vec![("PATH".into(), env::var_os("PATH").unwrap())],
             cwd: self.folder.path().to_owned(),
             has_empty_stdin: true,
+            pipes_appended_output: false,
         }
     }
 
@@ -563,6 +564,7 @@ fn by_hand() {
         env: env::vars_os().collect(),
         cwd: env::current_dir().unwrap(),
         has_empty_stdin: is_empty_input(io::stdin().as_fd()),
+        pipes_appended_output: false,
     };
     let mut log = Log { folder: "\0".into(), ..Log::default() };
     let start = Instant::now();

@@ -89,7 +89,7 @@ impl ListHash {
 }
 
 /// A hash of a label, or zeros for none.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LabelHash([u8; 6]);
 
 /// What a refutation says of its subject. The numbers are part of the protocol.
@@ -112,7 +112,7 @@ pub(crate) enum Finding {
     Labelled = 7,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refutation {
     pub(crate) by: NodeId,
     pub(crate) subject: Subject,
@@ -180,6 +180,11 @@ impl Refutation {
             other: *other,
             program: padded(program),
         })
+    }
+
+    /// Whether it says the same as an earlier one.
+    pub(crate) fn replaces(&self, other: &Self) -> bool {
+        self.at >= other.at && *self == Self { at: self.at, ..*other }
     }
 
     pub(crate) fn has_label(&self, label: Label) -> bool {

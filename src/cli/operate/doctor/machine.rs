@@ -81,6 +81,12 @@ pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
     } else {
         check_parts(findings);
     }
+    for (agent, found) in crate::cli::agents::report::check(directory) {
+        match found {
+            Ok(message) => findings.ok(agent, message),
+            Err(problem) => findings.add(problem),
+        }
+    }
     let wrappers = crate::cli::wrap::check(directory);
     let names: Vec<_> = wrappers.iter().map(|(name, _)| name.as_str()).collect();
     let names = if names.is_empty() { "no tool".to_owned() } else { names.join(", ") };

@@ -1,0 +1,172 @@
+//! The known agents: where their settings are, and what the set-up adds to them.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use super::{claude, codex};
+use crate::commands::agents::{AgentsDir, SCRIPT};
+use crate::commands::find_program;
+
+/// Begins a comment in the shell and in TOML. `--remove` knows the set-up's entries by it.
+pub(super) const MARK: &str = "# by evalmesh";
+/// After so many seconds an agent gives up on the hook.
+pub(super) const HOOK_TIMEOUT: u8 = 10;
+const OPENCODE_PLUGIN: &str = include_str!("opencode.mjs");
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Agent {
+    Claude,
+    Codex,
+    Opencode,
+}
+
+/// What the settings of an agent get. All paths are absolute.
+#[derive(Debug)]
+pub(super) struct Setup {
+    pub(super) data: String,
+    pub(super) script: String,
+    pub(super) shims: String,
+    /// The one directory in which a sandbox may write.
+    pub(super) grant: String,
+    pub(super) has_hook: bool,
+}
+
+impl Agent {
+    pub(super) const ALL: [Self; 3] = [Self::Claude, Self::Codex, Self::Opencode];
+
+    /// That of its program.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Claude => "claude",
+            Self::Codex => "codex",
+            Self::Opencode => "opencode",
+        }
+    }
+
+    /// An editor's extension has settings, but no program on the `PATH`.
+    pub(super) fn is_installed(self) -> bool {
+        find_program(Path::new(self.name())).is_some() || self.user_dir().is_dir()
+    }
+
+    pub(super) fn user_file(self) -> PathBuf {
+        self.user_dir().join(match self {
+            Self::Claude => "settings.json",
+            Self::Codex => "config.toml",
+            Self::Opencode => "plugins/evalmesh.js",
+        })
+    }
+
+    /// Relative to the root of a checkout.
+    pub(super) fn project_file(self) -> &'static str {
+        match self {
+            Self::Claude => ".claude/settings.local.json",
+            Self::Codex => ".codex/config.toml",
+            Self::Opencode => ".opencode/plugins/evalmesh.js",
+        }
+    }
+
+    /// The text of a file of settings with this set-up, or with none. Empty text means no file.
+    pub(super) fn edit(
+        self,
+        path: &Path,
+        old: &str,
+        new: Option<&Setup>,
+    ) -> Result<String, String> {
+        match self {
+            Self::Claude => claude::edit(old, new),
+            Self::Codex if path == self.user_file() => codex::edit(old, new, ""),
+            Self::Codex => codex::edit(
+                old,
+                new,
+                &std::fs::read_to_string(self.user_file()).unwrap_or_default(),
+            ),
+            Self::Opencode => opencode_plugin(old, new),
+        }
+    }
+
+    /// What the user should know after the set-up.
+    pub(super) fn notes(self, setup: &Setup) -> Vec<String> {
+        let secrets = format!("the node's key and tokens in {}", setup.data);
+        let mut notes = vec![match self {
+            Self::Claude => format!("unless its sandbox is on, its commands can read {secrets}"),
+            Self::Codex => format!("its sandbox lets commands read all files, also {secrets}"),
+            Self::Opencode => format!("it has no sandbox, so its commands can read {secrets}"),
+        }];
+        if self == Self::Codex {
+            notes.extend(codex::problem_of_shell());
+            if setup.has_hook {
+                notes.push("it runs the hook once you have trusted that under /hooks".to_owned());
+            }
+        }
+        notes
+    }
+
+    fn user_dir(self) -> PathBuf {
+        let dir = |variable, default| match env::var_os(variable).filter(|it| !it.is_empty()) {
+            Some(dir) => PathBuf::from(dir),
+            None => env::home_dir().unwrap_or_default().join(default),
+        };
+        match self {
+            Self::Claude => dir("CLAUDE_CONFIG_DIR", ".claude"),
+            Self::Codex => dir("CODEX_HOME", ".codex"),
+            Self::Opencode => dir("XDG_CONFIG_HOME", ".config").join("opencode"),
+        }
+    }
+}
+
+impl Setup {
+    /// `None` unless all paths are text that a `PATH` and a rule of permissions take literally.
+    pub(super) fn new(data_dir: &Path, grant: &Path, has_hook: bool) -> Option<Self> {
+        let dir = AgentsDir::beside(data_dir);
+        // bash expands `BASH_ENV`.
+        let is_special = |c: char| c.is_control() || r#":*?[]$`"\"#.contains(c);
+        let text = |it: &Path| it.to_str().filter(|it| !it.contains(is_special)).map(str::to_owned);
+        Some(Self {
+            data: text(&std::path::absolute(data_dir).ok()?.components().collect::<PathBuf>())?,
+            script: text(&dir.0.join(SCRIPT))?,
+            shims: text(&dir.shims())?,
+            grant: text(grant)?,
+            has_hook,
+        })
+    }
+
+    /// Status 2 would keep the agent working, so the line succeeds whatever evalmesh does.
+    pub(super) fn hook(&self, agent: Agent) -> String {
+        let program = quoted(&format!("{}/evalmesh", self.shims));
+        format!(
+            "{program} agent-hook --data {} {} || true {MARK}",
+            quoted(&self.data),
+            agent.name()
+        )
+    }
+
+    pub(super) fn script_text(&self) -> String {
+        let body = include_str!("evalmesh.sh");
+        format!(
+            "evalmesh_data={}\nevalmesh_shims={}\n{body}",
+            quoted(&self.data),
+            quoted(&self.shims)
+        )
+    }
+}
+
+/// One word for a shell.
+pub(super) fn quoted(text: &str) -> String {
+    shlex::try_quote(text).expect("the paths of a set-up have no NUL").into_owned()
+}
+
+fn opencode_plugin(old: &str, new: Option<&Setup>) -> Result<String, String> {
+    let is_ours = old.is_empty() || old.lines().next() == OPENCODE_PLUGIN.lines().next();
+    match new {
+        None if is_ours => Ok(String::new()),
+        None => Ok(old.to_owned()),
+        Some(Setup { data, script, shims, has_hook, .. }) if is_ours => {
+            let all =
+                json!({ "data": data, "script": script, "shims": shims, "hasHook": has_hook });
+            Ok(OPENCODE_PLUGIN.replace(r#"JSON.parse("SETTINGS")"#, &format!("{all:#}")))
+        }
+        Some(_) => Err("it is a plugin of somebody else".to_owned()),
+    }
+}

@@ -1,0 +1,198 @@
+//! Edits the settings of Codex, and keeps their layout and comments.
+//!
+//! Codex can set a variable only to a fixed text. A fixed `PATH` would hide the virtual environment
+//! in which the user has started it, so `BASH_ENV` names a script that extends the present one.
+
+use std::path::Path;
+
+use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
+
+use super::agent::{Agent, HOOK_TIMEOUT, MARK, Setup};
+use crate::commands::agents::{AGENT_VAR, SCRIPT};
+
+const VARIABLES: [&str; 2] = ["shell_environment_policy", "set"];
+const SANDBOX: [&str; 1] = ["sandbox_workspace_write"];
+const HOOKS: [&str; 1] = ["hooks"];
+const ROOTS: &str = "writable_roots";
+const STOP: &str = "Stop";
+/// Where the sandbox denies `getpeername`, a bash of the first level takes itself for a remote
+/// shell, and does not read `BASH_ENV`.
+const SHELL_LEVEL: (&str, &str) = ("SHLVL", "2");
+const LINE_FOR_ZSH: &str = r#"[ -z "$EVALMESH_AGENT" ] || [ ! -r "$BASH_ENV" ] || . "$BASH_ENV""#;
+
+/// `inherited` has the user's settings if these are a project's.
+pub(super) fn edit(old: &str, new: Option<&Setup>, inherited: &str) -> Result<String, String> {
+    if new.is_none() && !old.contains(SCRIPT) {
+        return Ok(old.to_owned());
+    }
+    let mut settings: DocumentMut = old.parse().map_err(|error: toml_edit::TomlError| {
+        let before = old.bytes().take(error.span().map_or(0, |span| span.start));
+        let line = before.filter(|byte| *byte == b'\n').count() + 1;
+        format!("line {line}: {}", error.message())
+    })?;
+    remove(&mut settings);
+    if let Some(setup) = new {
+        add(&mut settings, setup, &inherited.parse().unwrap_or_default())?;
+    }
+    for path in [&VARIABLES[..], &SANDBOX, &HOOKS] {
+        prune(settings.as_table_mut(), path);
+    }
+    let mut text = settings.to_string();
+    if old.contains("\r\n") {
+        text = text.replace("\r\n", "\n").replace('\n', "\r\n");
+    }
+    Ok(text)
+}
+
+/// Says so if the shell that Codex starts does not read the script.
+pub(super) fn problem_of_shell() -> Option<String> {
+    let is_zsh = std::env::var_os("SHELL").is_some_and(|it| Path::new(&it).ends_with("zsh"));
+    let profile = std::fs::read_to_string(std::env::home_dir()?.join(".zshenv"));
+    (is_zsh && !profile.is_ok_and(|it| it.contains(AGENT_VAR)))
+        .then(|| format!("zsh finds the shims only with this line in ~/.zshenv: {LINE_FOR_ZSH}"))
+}
+
+/// Whether the user's settings let Codex read those of a project in one of these directories.
+pub(super) fn trusts<'a>(settings: &str, mut dirs: impl Iterator<Item = &'a Path>) -> bool {
+    let settings = settings.parse().unwrap_or_default();
+    let level = |dir: &Path| get(&settings, &["projects", dir.to_str()?], "trust_level")?.as_str();
+    dirs.find_map(level) == Some("trusted")
+}
+
+fn add(settings: &mut DocumentMut, setup: &Setup, inherited: &DocumentMut) -> Result<(), String> {
+    let scripts = [&*settings, inherited].map(|it| get(it, &VARIABLES, "BASH_ENV")?.as_str());
+    let exported = std::env::var("BASH_ENV").ok().filter(|it| !it.is_empty());
+    if scripts.into_iter().chain([exported.as_deref()]).flatten().any(|it| !it.ends_with(SCRIPT)) {
+        return Err("the set-up needs BASH_ENV, which you use for another script".to_owned());
+    }
+    let variables = create(settings, &VARIABLES)?;
+    for (name, value) in [("BASH_ENV", &*setup.script), (AGENT_VAR, "codex"), SHELL_LEVEL] {
+        variables.entry(name).or_insert(value.into());
+    }
+
+    let roots = create(settings, &SANDBOX)?.entry(ROOTS).or_insert_with(|| {
+        // A project's list takes the place of the user's.
+        let mut copy = Array::new();
+        let roots = get(inherited, &SANDBOX, ROOTS).and_then(Item::as_array).into_iter().flatten();
+        for root in roots.filter_map(Value::as_str).filter(|root| !is_grant(root)) {
+            let absolute = Agent::Codex.user_file().with_file_name(root).display().to_string();
+            let root = Value::from(if root.starts_with('~') { root } else { &absolute });
+            copy.push_formatted(root.decorated(format!("\n  {MARK}, from your settings\n  "), ""));
+        }
+        copy.set_trailing(format!(" {MARK}\n"));
+        copy.set_trailing_comma(true);
+        copy.into()
+    });
+    let roots = roots.as_array_mut().ok_or(format!("`{ROOTS}` is no list"))?;
+    // At the end it would come between the last root and a comment on that.
+    roots.insert_formatted(0, Value::from(&setup.grant).decorated("", ""));
+
+    if setup.has_hook {
+        let hook = InlineTable::from_iter([
+            ("type", Value::from("command")),
+            ("command", setup.hook(Agent::Codex).into()),
+            ("timeout", i64::from(HOOK_TIMEOUT).into()),
+        ]);
+        let group = InlineTable::from_iter([("hooks", Array::from_iter([hook]))]);
+        let is_inline = settings.get(HOOKS[0]).is_some_and(Item::is_inline_table);
+        let empty = if is_inline { Array::new().into() } else { ArrayOfTables::new().into() };
+        match create(settings, &HOOKS)?.entry(STOP).or_insert(empty) {
+            Item::ArrayOfTables(groups) => groups.push(group.into_table()),
+            Item::Value(Value::Array(groups)) => groups.push(group),
+            _ => return Err(format!("`{STOP}` is no list")),
+        }
+    }
+    Ok(())
+}
+
+fn remove(settings: &mut DocumentMut) {
+    if let Some(variables) = table(settings, &VARIABLES)
+        && variables.get("BASH_ENV").and_then(Item::as_str).is_some_and(|it| it.ends_with(SCRIPT))
+    {
+        variables.remove("BASH_ENV");
+        variables.remove(AGENT_VAR);
+        let (name, level) = SHELL_LEVEL;
+        if variables.get(name).and_then(Item::as_str) == Some(level) {
+            variables.remove(name);
+        }
+    }
+    if let Some(sandbox) = table(settings, &SANDBOX)
+        && let Some(roots) = sandbox.get_mut(ROOTS).and_then(Item::as_array_mut)
+    {
+        // A list of the user's own stays even if it is empty, since it hides the inherited one.
+        let was_added = roots.trailing().as_str().is_some_and(|it| it.contains(MARK));
+        roots.retain(|it| !it.as_str().is_some_and(is_grant) && !it.to_string().contains(MARK));
+        if was_added && roots.is_empty() {
+            sandbox.remove(ROOTS);
+        }
+    }
+    let remove_hook = |group: &mut dyn TableLike| {
+        let Some(hooks) = group.get_mut("hooks").and_then(Item::as_array_mut) else { return };
+        let before = hooks.len();
+        hooks.retain(|hook| !hook.to_string().contains(MARK));
+        if before > 0 && hooks.is_empty() {
+            group.clear();
+        }
+    };
+    match table(settings, &HOOKS).and_then(|hooks| hooks.get_mut(STOP)) {
+        Some(Item::ArrayOfTables(groups)) => {
+            groups.iter_mut().for_each(|group| remove_hook(group));
+            groups.retain(|group| !group.is_empty());
+        }
+        Some(Item::Value(Value::Array(groups))) => {
+            groups.iter_mut().filter_map(Value::as_inline_table_mut).for_each(|it| remove_hook(it));
+            groups.retain(|group| !group.as_inline_table().is_some_and(InlineTable::is_empty));
+        }
+        _ => {}
+    }
+}
+
+/// Whether a root is the directory of all caches, or that of one.
+fn is_grant(root: &str) -> bool {
+    let is_caches = |dir: &Path| {
+        dir.to_string_lossy().ends_with("-agents/cache")
+            && (dir.with_file_name(SCRIPT).exists() || !dir.exists())
+    };
+    Path::new(root).ancestors().take(2).any(is_caches)
+}
+
+/// Removes the empty tables along a path, unless they have comments.
+fn prune(parent: &mut dyn TableLike, path: &[&str]) {
+    let Some((name, rest)) = path.split_first() else { return };
+    let Some(item) = parent.get_mut(name) else { return };
+    let decor = item.as_table().map(Table::decor).or(item.as_value().map(Value::decor));
+    let around = decor.map(|it| [it.prefix(), it.suffix()]).unwrap_or_default();
+    let has_comment =
+        around.iter().flatten().any(|it| it.as_str().is_some_and(|it| it.contains('#')));
+    let Some(inner) = item.as_table_like_mut() else { return };
+    prune(inner, rest);
+    if inner.is_empty() && !has_comment {
+        parent.remove(name);
+    }
+}
+
+fn get<'a>(settings: &'a DocumentMut, path: &[&str], name: &str) -> Option<&'a Item> {
+    path.iter().try_fold(settings.as_item(), |item, name| item.get(name))?.get(name)
+}
+
+fn table<'a>(settings: &'a mut DocumentMut, path: &[&str]) -> Option<&'a mut dyn TableLike> {
+    let root: &mut dyn TableLike = settings.as_table_mut();
+    path.iter().try_fold(root, |table, name| table.get_mut(name)?.as_table_like_mut())
+}
+
+fn create<'a>(
+    settings: &'a mut DocumentMut,
+    path: &[&str],
+) -> Result<&'a mut dyn TableLike, String> {
+    let mut table: &mut dyn TableLike = settings.as_table_mut();
+    for name in path {
+        if !table.contains_key(name) {
+            let mut new = Table::new();
+            new.set_implicit(true);
+            table.insert(name, new.into());
+        }
+        let inner = table.get_mut(name).and_then(Item::as_table_like_mut);
+        table = inner.ok_or_else(|| format!("`{name}` is no table"))?;
+    }
+    Ok(table)
+}
