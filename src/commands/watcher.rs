@@ -52,7 +52,7 @@ pub(super) use self::adopt::OfTools;
 use self::built_caches::BuiltCaches;
 use self::compilers::{Compilers, Hidden};
 use self::cost::{Cost, Stopwatch};
-pub(super) use self::finish::{Changed, Observed, Skipping};
+pub(super) use self::finish::{Changed, Observed, Skipping, Target};
 use self::guests::Guests;
 use self::interference::Writes;
 use self::last_stat::LastStat;
@@ -158,6 +158,8 @@ pub(super) struct Watcher<'a> {
     /// The paths in tool caches that it accessed. Directories and missing paths count too, which
     /// keeps `cargo clean` from being replayed after a build.
     cache_files: BTreeSet<PathBuf>,
+    /// The files of `bookkeeping` that it has looked at.
+    bookkeeping: BTreeSet<PathBuf>,
     /// The paths in tool caches that it accessed or changed for more than a check.
     needed_cache_files: HashSet<PathBuf>,
     /// The existing files that a build tool may have taken for up to date.
@@ -458,6 +460,7 @@ impl<'a> Watcher<'a> {
             former_owners: HashMap::new(),
             dated: HashSet::new(),
             cache_files: BTreeSet::new(),
+            bookkeeping: BTreeSet::new(),
             needed_cache_files: HashSet::new(),
             derived: BTreeMap::new(),
             doubted_bytecode: None,

@@ -91,6 +91,7 @@ pub(crate) async fn is_green(
         matches!(verdict.doubt, Some(Doubt::Outdated { .. } | Doubt::OtherCheckout(_)));
     Ok(verdict.status == 0
         && !has_tested_other_files
+        && verdict.lost_product(question).is_none()
         && verdict.kept_build(question, &history).is_none())
 }
 
@@ -233,6 +234,9 @@ async fn kept_build(
     history: &History,
     verdict: &Verdict,
 ) -> Result<Option<Unreplayable>, EvalError> {
+    if let Some(reason) = verdict.lost_product(cache.question) {
+        return Ok(Some(reason));
+    }
     cache.begin().await?;
     // The verdict may be that of another checkout, whose files differ by their paths.
     let mut kept = verdict.kept_build(cache.question, history);

@@ -11,6 +11,7 @@ use crate::commands::key::question::Question;
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::Manifest;
+use crate::commands::watcher::Target;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::Origin;
 use crate::commands::workspace::staleness::Staleness;
@@ -36,8 +37,7 @@ pub(crate) struct Verdict {
     /// The answers of its parts.
     pub(crate) parts: Vec<UsedPart>,
     pub(crate) start: Start,
-    /// The portable names and fingerprints of the targets that make or ninja have built for it.
-    targets: Vec<(Vec<u8>, Digest)>,
+    targets: Vec<Target>,
 }
 
 impl Verdict {
@@ -61,6 +61,17 @@ impl Verdict {
         }
     }
 
+    /// A side product that is gone, while a target may keep its job from running again.
+    pub(crate) fn lost_product(&self, question: &Question) -> Option<Unreplayable> {
+        let exists = |target: &Target| question.dirs.path(&target.name).exists();
+        let lost = self.targets.iter().find(|it| it.is_side_product && !exists(it))?;
+        let name = String::from_utf8_lossy(&lost.name).into_owned();
+        self.targets
+            .iter()
+            .any(|it| !it.is_side_product && exists(it))
+            .then(|| Unreplayable::Changed(name.into()))
+    }
+
     /// A target that is not as this run has built it, and that the build tool may keep.
     pub(crate) fn kept_build(
         &self,
@@ -68,7 +79,7 @@ impl Verdict {
         history: &History,
     ) -> Option<Unreplayable> {
         let (origins, mut staleness) = (LazyCell::new(|| history.origins()), None);
-        let (name, _) = self.targets.iter().find(|(name, built)| {
+        let Target { name, .. } = self.targets.iter().find(|Target { name, built, .. }| {
             let path = question.dirs.path(name);
             if !path.is_file() || input::of_state(&path) == *built {
                 return false;

@@ -28,7 +28,7 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::watcher::cost::Cost;
 use crate::commands::watcher::output::{Output, Piece, Printed};
-use crate::commands::watcher::{Observed, OfTools, Skipping, terminal};
+use crate::commands::watcher::{Observed, OfTools, Skipping, Target, terminal};
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
@@ -288,7 +288,7 @@ impl Manifest {
     }
 
     /// See [`Skipping::targets`]. A reply that is not replayable has them too.
-    pub(crate) fn targets_of(reply: &Reply) -> Vec<(Vec<u8>, Digest)> {
+    pub(crate) fn targets_of(reply: &Reply) -> Vec<Target> {
         Self::with_data(reply).map(|(it, _)| it.skipping.targets).unwrap_or_default()
     }
 

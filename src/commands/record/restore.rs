@@ -300,7 +300,7 @@ fn is_read_only(path: &Path) -> bool {
 fn is_generated(path: &Path, entry: &Entry, origins: &Origins) -> bool {
     let (Some(origin), Entry::File(file)) = (origins.of(path), entry) else { return false };
     // A build tool may leave alone what another command has put in place of its output.
-    let is_foreign = matches!(file.origin, Some(Origin::Built(_))) && origin == Origin::Written;
+    let is_foreign = origin == Origin::Written && file.origin != Some(Origin::Written);
     has_mode(path, file) && !is_foreign
 }
 

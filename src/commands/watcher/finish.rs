@@ -36,7 +36,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use self::listings::Listings;
-pub(in crate::commands) use self::skipping::Skipping;
+pub(in crate::commands) use self::skipping::{Skipping, Target};
 pub(in crate::commands) use self::written::Changed;
 use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
 use crate::commands::config::profile::Contents;
@@ -244,11 +244,9 @@ impl Watcher<'_> {
         let (dirs, mut conditions) = (&self.question.dirs, self.orders_of_outdated_targets());
         if !self.processes.units.iter().any(|unit| unit.is_test) {
             let found = self.cache_files.iter().filter(|path| {
-                (self.rules.kind(path).is_built() || self.rules.is_validated_in_build(path))
-                    && !self.is_new(path)
-                    && exists(path)
+                self.rules.kind(path).is_built() || self.rules.is_validated_in_build(path)
             });
-            for path in found {
+            for path in found.chain(&self.bookkeeping).filter(|it| !self.is_new(it) && exists(it)) {
                 let behind_link = path.read_link().map(|target| path.with_file_name(target));
                 let paths = behind_link.iter().chain([path]);
                 conditions.extend(paths.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));

@@ -131,7 +131,9 @@ impl Watcher<'_> {
         match kind {
             PathKind::Ignored => {}
             PathKind::Cache(contents) => self.track_cache_file(path, contents, exposure),
-            PathKind::Ordinary if self.rules.is_bookkeeping(path) => {}
+            PathKind::Ordinary if self.rules.is_bookkeeping(path) => {
+                self.bookkeeping.insert(path.to_owned());
+            }
             PathKind::Ordinary | PathKind::Temporary => {
                 // A build tool asks for the time of every file, which says nothing about one job.
                 if targets.is_none() || exposure == Exposure::Content || self.is_tool_setting(path)

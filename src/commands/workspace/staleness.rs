@@ -32,7 +32,7 @@ impl<'a> Staleness<'a> {
         builds.any(|build| !build.tracks_commands) && !self.is_outdated(path)
     }
 
-    /// Whether a prerequisite of a built file is newer, or is outdated itself. `make` ignores a
+    /// Whether a prerequisite of a built file is edited, or is outdated itself. `make` ignores a
     /// change of anything else that the file was made from, such as a flag in the makefile.
     fn is_outdated(&mut self, path: &Path) -> bool {
         let (origins, dirs) = (self.origins, self.dirs);
@@ -44,9 +44,12 @@ impl<'a> Staleness<'a> {
         self.known.insert(recipe, false);
 
         let built = input::modified(path);
-        let is_outdated = origins.recipes.prerequisites_of(recipe).any(|(source, _)| {
-            let source = dirs.path(&source.name);
-            input::modified(&source) > built || self.is_outdated(&source)
+        let is_outdated = origins.recipes.prerequisites_of(recipe).any(|(source, then)| {
+            let path = dirs.path(&source.name);
+            // A newer time proves little: it may be an order-only prerequisite, or one of another
+            // goal, or the job may leave its file alone if the content is the same.
+            let is_edited = input::modified(&path) > built && source.fingerprint(dirs) != *then;
+            is_edited || self.is_outdated(&path)
         });
         self.known.insert(recipe, is_outdated);
         is_outdated

@@ -10,6 +10,7 @@ from .flags import Flags
 from .forgiven import Forgiven
 from .guests import Guests
 from .hosts import Hosts
+from .kept import Kept
 from .moments import Moments
 from .neighbors import Neighbors
 from .outside import Outside
@@ -29,5 +30,5 @@ from .writers import Writers
 __all__ = [
     "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Moments", "Neighbors",
     "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Sources", "Target", "Times",
-    "Variables", "WarmBuilds", "Ways", "Writers",
+    "Variables", "WarmBuilds", "Ways", "Writers", "Kept",
 ]

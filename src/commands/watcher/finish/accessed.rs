@@ -147,6 +147,23 @@ impl Watcher<'_> {
                 && path.ancestors().any(|it| self.moved_dirs.contains(it))
     }
 
+    /// Whether a tool may keep an output that it finds, where a replay would not notice: a target
+    /// that is not restored, or a file that a script of `cmake` writes only `if(NOT EXISTS)`.
+    fn may_be_kept(&self, path: &Path) -> bool {
+        if self.timed.contains(path) {
+            return !self.rules.is_restored(path);
+        }
+        let is_build_dir = |dir: &Path| {
+            self.question
+                .project
+                .profiles()
+                .iter()
+                .flat_map(|it| &it.keeps)
+                .any(|name| dir.join(name).exists())
+        };
+        self.compared.contains(path) && !path.ancestors().skip(1).any(is_build_dir)
+    }
+
     /// How far the answer depends on the original state of a path that the command went on to
     /// change. This can be less than it saw, so that its own outputs do not invalidate its answer.
     fn exposure_of_output(&self, path: &Path, accessed: &AccessedPath) -> Exposure {
@@ -164,7 +181,11 @@ impl Watcher<'_> {
         // All that was looked for in a new directory was missing only because that was. And a
         // replay does not make an old one anew.
         let is_dir = path.is_dir() && !(existed && path.is_symlink());
-        let is_rebuilt = exposure < Exposure::Content && exists && accessed.is_lenient && !is_dir;
+        let is_rebuilt = exposure < Exposure::Content
+            && exists
+            && accessed.is_lenient
+            && !is_dir
+            && !self.may_be_kept(path);
         // The answer stays valid for the next run, although the file exists by then.
         let is_new_lock_file = !existed && exists && self.rules.is_lock_file(path);
         let is_report = self.question.is_check && accessed.may_be_report;

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Changed;
 use crate::commands::key::{input, variables};
-use crate::commands::watcher::Watcher;
 use crate::commands::watcher::processes::{UnitId, Use};
+use crate::commands::watcher::{Exposure, Watcher};
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 
@@ -21,10 +21,19 @@ use crate::id::Digest;
 pub(crate) struct Skipping {
     /// The portable names of the files that may outdate a target but are in no recipe of one.
     pub(crate) unread: Vec<Vec<u8>>,
-    /// The targets that its jobs have written, each with its fingerprint.
-    pub(crate) targets: Vec<(Vec<u8>, Digest)>,
+    pub(crate) targets: Vec<Target>,
     /// The time of the first file that would be written again. All later ones may depend on it.
     pub(crate) repeats_from: Option<SystemTime>,
+}
+
+/// A file that make or ninja have built.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Target {
+    /// Its portable name.
+    pub(crate) name: Vec<u8>,
+    pub(crate) built: Digest,
+    /// Whether the tool does not know of it, and so would not notice that it is gone.
+    pub(crate) is_side_product: bool,
 }
 
 impl Watcher<'_> {
@@ -51,15 +60,8 @@ impl Watcher<'_> {
             .collect();
         let timed = self.timed_paths().map(|(_, path)| path);
         let unread = timed.filter(|path| !sources.contains(*path) && path.is_file());
-        let targets = changes.iter().map(|it| &it.path).filter(|path| {
-            self.timed.contains(*path)
-                && path.is_file()
-                && self.writers.get(*path).into_iter().flatten().any(is_job)
-        });
-        let with_state =
-            |path: &PathBuf| (self.question.dirs.portable_name(path), input::of_state(path));
         Skipping {
-            targets: targets.map(with_state).collect(),
+            targets: self.targets(changes),
             unread: unread.map(|path| self.question.dirs.portable_name(path)).collect(),
             repeats_from: repeated.filter_map(|path| input::modified(path)).min(),
         }
@@ -70,26 +72,73 @@ impl Watcher<'_> {
     /// cargo does not notice that the file of a build script has been replaced.
     pub(super) fn vouched_for(&self, written: &[PathBuf]) -> impl Fn(&Path) -> bool {
         let is_script = |unit: &UnitId| self.processes.units[*unit].script_folder.is_some();
-        let mut jobs: HashSet<&UnitId> = HashSet::new();
-        for path in
-            written.iter().filter(|it| self.rules.is_restored(it) && !self.rules.is_lock_file(it))
-        {
-            let writers = self.writers.get(path).into_iter().flatten();
-            jobs.extend(writers.filter(|unit| self.timed.contains(path) || is_script(unit)));
-        }
+        let is_restored =
+            |path: &&PathBuf| self.rules.is_restored(path) && !self.rules.is_lock_file(path);
+        let is_stamp = |path: &PathBuf| {
+            let writers = || self.writers.get(path).into_iter().flatten();
+            // As in `test -f built || { cargo build && touch built; }`.
+            let is_tested_by_script = self
+                .accessed
+                .get(path)
+                .is_some_and(|it| !it.may_be_report && it.exposure > Exposure::Nothing)
+                && !writers().any(|unit| self.processes.units[*unit].is_test)
+                && path.is_file();
+            self.timed.contains(path) || writers().any(is_script) || is_tested_by_script
+        };
         // A stamp that was touched again has no writer, nor has a directory.
-        let has_stamp = !jobs.is_empty()
-            || self.timed.iter().any(|it| {
-                self.is_own_work(it) && self.rules.is_restored(it) && !self.rules.is_lock_file(it)
-            });
+        let has_stamp = written.iter().filter(is_restored).any(is_stamp)
+            || self.timed.iter().filter(is_restored).any(|it| self.is_own_work(it));
         move |path| {
+            // Each line of a recipe is a job of its own, so any job may belong to the stamp.
             let mut writers = self.writers.get(path).into_iter().flatten();
+            let is_of_job = writers.any(|unit| {
+                let unit = &self.processes.units[*unit];
+                unit.parent.is_some() && !unit.is_test
+            });
             has_stamp
                 && (self.built_caches.is_locked(path)
-                    || self.rules.kind(path) == PathKind::Temporary
-                        && path.is_file()
-                        && writers.any(|unit| jobs.contains(unit)))
+                    || self.rules.kind(path) == PathKind::Temporary && path.is_file() && is_of_job)
         }
+    }
+
+    /// The written files that a second run may use as it finds them.
+    fn targets(&self, changes: &[Changed]) -> Vec<Target> {
+        let files = changes.iter().map(|it| &it.path).filter(|path| path.is_file());
+        if !files.clone().any(|path| self.timed.contains(path)) {
+            return Vec::new();
+        }
+        let mut read_by_others = HashSet::new();
+        for (id, unit) in
+            self.processes.units.iter().enumerate().filter(|(_, it)| it.tool.is_none())
+        {
+            for used in &unit.uses {
+                if let Use::Path(path) = used
+                    && self.writers.get(&**path).is_some_and(|it| !it.contains(&id))
+                {
+                    read_by_others.insert(&**path);
+                }
+            }
+        }
+        let target = |path: &PathBuf| Target {
+            name: self.question.dirs.portable_name(path),
+            built: input::of_state(path),
+            is_side_product: !self.timed.contains(path),
+        };
+        files
+            .filter(|path| {
+                self.timed.contains(*path) && !self.is_log_of_tool(path)
+                    || read_by_others.contains(path.as_path())
+            })
+            .map(target)
+            .collect()
+    }
+
+    /// A tool that tracks its commands writes no targets itself, unlike make with `$(file)`.
+    fn is_log_of_tool(&self, path: &Path) -> bool {
+        let mut writers = self.writers.get(path).into_iter().flatten();
+        writers.all(|unit| {
+            self.processes.units[*unit].tool.as_ref().is_some_and(|it| it.build.tracks_commands)
+        })
     }
 }
 

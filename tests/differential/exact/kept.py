@@ -1,0 +1,65 @@
+"""A build tool keeps a file that a clean build would write."""
+
+import tempfile
+
+from .support import EVALMESH, Case, crate, needs, sh
+
+CHECKS_CONFIG = "test: config\n\tgrep good config\n"
+
+
+class Kept(Case):
+    def is_green(self):
+        return self.shell('"$EVALMESH" ran make test', RUN=f"{EVALMESH} run").status == 0
+
+    @needs("make")
+    def test_a_changed_side_product_is_not_green(self):
+        makefile = "test: stamp\n\tgrep good config\nstamp:\n\techo good > config\n\techo > $@\n"
+        self.checkout({"Makefile": makefile})
+        self.passes("make test")
+        self.assertTrue(self.is_green())
+        for change in ["echo bad > config", "rm config"]:
+            self.prepare(change)
+            self.assertFalse(self.is_green(), change)
+
+    @needs("make")
+    def test_a_configured_file_is_not_overwritten(self):
+        recipe = "config:\n\techo good > t\n\tcat t > $@\n\trm t\n"
+        self.checkout({"Makefile": CHECKS_CONFIG + recipe, "configure": sh("echo bad > config")})
+        self.passes("make test")
+        self.passes("./configure")
+        self.assert_fails_as_bare("make test")
+
+    @needs("make")
+    def test_a_touched_order_only_prerequisite_outdates_nothing(self):
+        recipe = "V = good\nconfig: | title\n\tsed s/first/$V/ title > $@\n"
+        self.checkout({"Makefile": CHECKS_CONFIG + recipe})
+        self.passes("make test")
+        self.passes("make -B config V=bad")
+        self.outdate("config", "title")
+        self.assert_fails_as_bare("make test")
+
+    @needs("make")
+    def test_a_target_in_a_temporary_directory_counts(self):
+        out = self.enterContext(tempfile.TemporaryDirectory()) + "/a"
+        self.checkout({"Makefile": f"test: {out}\n\tgrep good $<\n{out}:\n\techo good > $@\n"})
+        self.passes("make -s test")
+        self.prepare(f"echo bad > {out}")
+        self.assert_fails_as_bare("make -s test")
+
+    @needs("make")
+    def test_a_stamp_stands_for_all_lines_of_its_recipe(self):
+        out = self.enterContext(tempfile.TemporaryDirectory()) + "/a"
+        self.checkout({"Makefile": f"test: stamp\nstamp:\n\techo > {out}\n\ttouch $@\n"})
+        self.passes("make -s test")
+        self.prepare(f"rm stamp {out}")
+        self.passes("make -s test")
+        self.prepare(f"test -f {out}")
+
+    @needs("make", "cargo")
+    def test_a_stamp_of_the_shell_is_not_restored_without_its_build(self):
+        makefile = "test:\n\ttest -f built || { cargo build -q && touch built; }\n"
+        self.checkout(crate({"src/lib.rs": "", "Makefile": makefile}))
+        self.passes("make test")
+        self.prepare("rm -r built target")
+        self.passes("make test")
+        self.prepare("test -d target")
