@@ -36,8 +36,11 @@ pub(super) fn create_slots(dir: &AgentsDir, count: u16) -> io::Result<()> {
 pub(crate) async fn admit(context: &Context, label: &str, on_wait: &dyn Fn(Wait<'_>)) -> Admission {
     let started = now();
     let mut admission = Admission::default();
+    if context.settings.slots == 0 {
+        return admission;
+    }
     let mut has_told = false;
-    while context.settings.slots > 0 {
+    loop {
         match take_slot(context, label) {
             Ok(None) => {}
             Ok(Some(locks)) => {

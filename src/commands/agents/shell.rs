@@ -1,6 +1,5 @@
 //! The variables that an agent's shell has for evalmesh, or from its sandbox.
 
-use std::borrow::Cow;
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -49,14 +48,14 @@ pub(crate) fn is_git_trust(name: &str) -> bool {
 
 /// A value as it enters keys. The credentials are of use only on the network, and a command that
 /// uses that is not cached.
-pub(crate) fn without_credentials(value: &OsString) -> Cow<'_, OsString> {
+pub(crate) fn without_credentials(value: &OsString) -> OsString {
     let credentials = &SANDBOX.credentials;
     match value.to_str() {
         Some(text) if credentials.iter().any(|it| text.contains(it)) => {
             let replace = |text: String, secret: &String| text.replace(secret, "\0c");
-            Cow::Owned(credentials.iter().fold(text.to_owned(), replace).into())
+            credentials.iter().fold(text.to_owned(), replace).into()
         }
-        _ => Cow::Borrowed(value),
+        _ => value.clone(),
     }
 }
 
