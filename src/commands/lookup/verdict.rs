@@ -61,15 +61,12 @@ impl Verdict {
         }
     }
 
-    /// A side product that is gone, while a target may keep its job from running again.
+    /// A file that is gone while others remain. Nothing tells whether its job would run again.
     pub(crate) fn lost_product(&self, question: &Question) -> Option<Unreplayable> {
-        let exists = |target: &Target| question.dirs.path(&target.name).exists();
-        let lost = self.targets.iter().find(|it| it.is_side_product && !exists(it))?;
+        let exists = |target: &Target| question.dirs.path(&target.name).symlink_metadata().is_ok();
+        let lost = self.targets.iter().find(|it| !exists(it))?;
         let name = String::from_utf8_lossy(&lost.name).into_owned();
-        self.targets
-            .iter()
-            .any(|it| !it.is_side_product && exists(it))
-            .then(|| Unreplayable::Changed(name.into()))
+        self.targets.iter().any(exists).then(|| Unreplayable::Changed(name.into()))
     }
 
     /// A target that is not as this run has built it, and that the build tool may keep.
@@ -79,9 +76,9 @@ impl Verdict {
         history: &History,
     ) -> Option<Unreplayable> {
         let (origins, mut staleness) = (LazyCell::new(|| history.origins()), None);
-        let Target { name, .. } = self.targets.iter().find(|Target { name, built, .. }| {
+        let Target { name, .. } = self.targets.iter().find(|Target { name, built }| {
             let path = question.dirs.path(name);
-            if !path.is_file() || input::of_state(&path) == *built {
+            if path.symlink_metadata().is_err() || input::of_state(&path) == *built {
                 return false;
             }
             let staleness =

@@ -186,7 +186,7 @@ impl Watcher<'_> {
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
         self.compilers.search_piped(&self.question.argv, &own);
-        let skipping = self.skipping(&changes, &read);
+        let skipping = self.skipping(&changes, &written, &read);
         let (inside, outside): (Vec<_>, _) =
             read.into_iter().partition(|path| path.starts_with(&dirs.workspace));
         let mut hidden = std::mem::take(&mut self.hidden);

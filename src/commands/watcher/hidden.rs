@@ -73,7 +73,7 @@ impl<'a> Watcher<'a> {
                 if self.compilers.on_read(rule, named, resolved, dirs) {
                     self.track_processor();
                 }
-                self.note_precompiled(resolved);
+                self.note_precompiled(rule, resolved);
             }
             None => self.compilers.on_read_by_other(resolved, dirs),
         }

@@ -6,7 +6,9 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use super::{Changed, FastSet, Watcher};
+use crate::commands::config::part::PartRule;
 use crate::commands::key::texts::read_searched_text;
+use crate::commands::workspace::origins::Origin;
 
 #[derive(Default)]
 pub(super) struct Precompiled {
@@ -16,11 +18,27 @@ pub(super) struct Precompiled {
     read: FastSet<PathBuf>,
 }
 
-impl Watcher<'_> {
+impl<'a> Watcher<'a> {
     /// Notes that a compiler opens a regular file. No call that is understood has such a header.
-    pub(super) fn note_precompiled(&mut self, path: &Path) {
+    pub(super) fn note_precompiled(&mut self, rule: &'a PartRule, path: &Path) {
         if self.compilers.has_unknown() && self.precompiled.read.insert(path.to_owned()) {
-            self.precompiled.is_used |= is_precompiled(path);
+            let is_of_clang = is_precompiled(path);
+            self.precompiled.is_used |= is_of_clang;
+            if is_of_clang || path.extension().is_some_and(|it| it == "gch") {
+                self.search_sources(rule, path);
+            }
+        }
+    }
+
+    /// The compiler does not open the header's text, whose macros may expand to `__TIME__`.
+    fn search_sources(&mut self, rule: &'a PartRule, header: &Path) {
+        let Some(Origin::Built(recipe)) = self.origins.of(header) else { return };
+        let dirs = &self.question.dirs;
+        let sources = self.origins.recipes.sources_of(recipe).map(|(_, (source, _))| source);
+        for path in sources.filter(|it| it.is_path()).map(|it| dirs.path(&it.name)) {
+            if path.is_file() {
+                self.compilers.on_read(rule, &path, &path, dirs);
+            }
         }
     }
 

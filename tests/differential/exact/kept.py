@@ -63,3 +63,22 @@ class Kept(Case):
         self.prepare("rm -r built target")
         self.passes("make test")
         self.prepare("test -d target")
+
+    @needs("make")
+    def test_a_half_removed_build_is_not_green(self):
+        recipe = "config: stamp\nstamp:\n\techo good > config; ln -s gates link; echo > $@\n"
+        self.checkout({"Makefile": CHECKS_CONFIG + recipe})
+        self.passes("make test")
+        for name in ["config", "link"]:
+            self.assertTrue(self.is_green())
+            self.prepare(f"mv {name} ..")
+            self.assertFalse(self.is_green(), name)
+            self.prepare(f"mv ../{name} .")
+
+    @needs("make", "cc")
+    def test_a_time_macro_in_a_precompiled_header_is_found(self):
+        self.checkout({"p.h": "#define WHEN __TIME__\n", "a.c": '#include "p.h"\nchar *t = WHEN;',
+                       "Makefile": "a.o: p.h.gch\np.h.gch: p.h\n\tcc p.h\n"})
+        for _ in range(3):
+            self.assertFalse(self.passes("make").is_replayed)
+            self.prepare("rm a.o")

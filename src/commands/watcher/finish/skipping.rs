@@ -26,18 +26,21 @@ pub(crate) struct Skipping {
     pub(crate) repeats_from: Option<SystemTime>,
 }
 
-/// A file that make or ninja have built.
+/// A file that a build has left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Target {
     /// Its portable name.
     pub(crate) name: Vec<u8>,
     pub(crate) built: Digest,
-    /// Whether the tool does not know of it, and so would not notice that it is gone.
-    pub(crate) is_side_product: bool,
 }
 
 impl Watcher<'_> {
-    pub(super) fn skipping(&self, changes: &[Changed], read: &BTreeSet<PathBuf>) -> Skipping {
+    pub(super) fn skipping(
+        &self,
+        changes: &[Changed],
+        written: &[PathBuf],
+        read: &BTreeSet<PathBuf>,
+    ) -> Skipping {
         if changes.is_empty() {
             return Skipping::default();
         }
@@ -61,7 +64,7 @@ impl Watcher<'_> {
         let timed = self.timed_paths().map(|(_, path)| path);
         let unread = timed.filter(|path| !sources.contains(*path) && path.is_file());
         Skipping {
-            targets: self.targets(changes),
+            targets: self.targets(changes, written),
             unread: unread.map(|path| self.question.dirs.portable_name(path)).collect(),
             repeats_from: repeated.filter_map(|path| input::modified(path)).min(),
         }
@@ -102,35 +105,38 @@ impl Watcher<'_> {
     }
 
     /// The written files that a second run may use as it finds them.
-    fn targets(&self, changes: &[Changed]) -> Vec<Target> {
-        let files = changes.iter().map(|it| &it.path).filter(|path| path.is_file());
-        if !files.clone().any(|path| self.timed.contains(path)) {
+    fn targets(&self, changes: &[Changed], written: &[PathBuf]) -> Vec<Target> {
+        let units = &self.processes.units;
+        if units.iter().all(|unit| unit.tool.is_none()) {
             return Vec::new();
         }
-        let mut read_by_others = HashSet::new();
-        for (id, unit) in
-            self.processes.units.iter().enumerate().filter(|(_, it)| it.tool.is_none())
-        {
-            for used in &unit.uses {
-                if let Use::Path(path) = used
-                    && self.writers.get(&**path).is_some_and(|it| !it.contains(&id))
-                {
-                    read_by_others.insert(&**path);
-                }
+        // A test writes its files anew in each run.
+        let jobs = units.iter().filter(|unit| unit.tool.is_none() && !unit.is_test);
+        let used: HashSet<_> = jobs
+            .flat_map(|job| &job.uses)
+            .filter_map(|it| if let Use::Path(path) = it { Some(&**path) } else { None })
+            .collect();
+        let mut paths = BTreeSet::new();
+        for Changed { path, .. } in changes {
+            if !(path.is_file() || path.is_symlink()) || self.rules.is_lock_file(path) {
+                continue;
+            }
+            let is_target = self.timed.contains(path) && !self.is_log_of_tool(path);
+            if is_target || path.is_symlink() || used.contains(path.as_path()) {
+                paths.insert(path);
+                // While that exists, cargo may skip the script.
+                let writers = self.writers.get(path).into_iter().flatten();
+                paths.extend(writers.filter_map(|unit| units[*unit].script_folder.as_ref()));
             }
         }
+        let is_vouched_for = self.vouched_for(written);
+        let has_stamp = paths.iter().any(|path| self.timed.contains(*path));
+        paths.extend(self.executed.iter().filter(|it| has_stamp && is_vouched_for(it)));
         let target = |path: &PathBuf| Target {
             name: self.question.dirs.portable_name(path),
             built: input::of_state(path),
-            is_side_product: !self.timed.contains(path),
         };
-        files
-            .filter(|path| {
-                self.timed.contains(*path) && !self.is_log_of_tool(path)
-                    || read_by_others.contains(path.as_path())
-            })
-            .map(target)
-            .collect()
+        paths.into_iter().map(target).collect()
     }
 
     /// A tool that tracks its commands writes no targets itself, unlike make with `$(file)`.
