@@ -144,6 +144,9 @@ impl Unrecordable {
             Self::UntrackedBuild(_) => {
                 " (build in the usual directory, and keep that out of `ignore` and `scratch`)"
             }
+            Self::Untracked(Untracked::InterruptedCall) => {
+                " (so this result may be wrong; run it again)"
+            }
             Self::Unwatched => " (raise the limits in /proc/sys/fs/inotify)",
             Self::Secret(_) => " (`without_variables` in evalmesh.toml withholds a variable)",
             _ => "",

@@ -10,6 +10,9 @@ impl Signals {
     /// Requests to end. If they come from outside, the run is not kept anyway.
     pub(super) const ENDING: Self =
         Self::of(&[libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM]);
+    /// The kernel sends these in an undisturbed run: for children and timers.
+    pub(super) const EXPECTED: Self =
+        Self::of(&[libc::SIGCHLD, libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF]);
     /// A thread causes these itself, so they do not arrive while it waits for the observer.
     pub(super) const SYNCHRONOUS: Self = Self::of(&[
         libc::SIGILL,

@@ -6,7 +6,10 @@
 //! it is not traced, it is *exposed*, and its cancelled calls can only be detected: each leaves a
 //! gap in the ids of the notifications.
 
+use std::collections::BTreeMap;
 use std::ffi::c_int;
+
+use rustix::process::{Pid, test_kill_process};
 
 use super::calls::has_flag;
 use super::filter::Filter;
@@ -38,6 +41,13 @@ pub(super) struct SignalWatch {
     has_open_gap: bool,
     /// The processes that need tracing, and are released while they look for a debugger.
     hidden_from: Vec<Looker>,
+    /// Whether any process could be traced.
+    can_trace: bool,
+    /// Otherwise the exposed processes that expect a signal, each with the id of the latest call at
+    /// which it was alive.
+    suspects: BTreeMap<u32, u64>,
+    /// Whether a call was cancelled while there was one.
+    has_suspicious_gap: bool,
 }
 
 #[derive(PartialEq, Eq)]
@@ -69,6 +79,9 @@ impl SignalWatch {
             latest_kill: None,
             has_open_gap: false,
             hidden_from: Vec::new(),
+            can_trace: false,
+            suspects: BTreeMap::new(),
+            has_suspicious_gap: false,
         }
     }
 
@@ -103,11 +116,31 @@ impl SignalWatch {
         }
     }
 
+    /// Without a tracer, a process that is interrupted may exit before its next call, so that
+    /// [`Self::on_call`] would blame another.
+    pub(super) fn update_suspects(&mut self, id: u64, pid: u32, handlers: Handlers) {
+        if self.can_trace {
+            return self.suspects.clear();
+        }
+        if handlers.interrupting.0 & (Signals::EXPECTED.0 | self.sent.0) == 0 {
+            self.suspects.remove(&pid);
+        } else {
+            self.suspects.insert(pid, id);
+        }
+        self.suspects.retain(|pid, alive_at| {
+            if Pid::from_raw(pid.cast_signed()).is_some_and(|it| test_kill_process(it).is_ok()) {
+                *alive_at = id;
+            }
+            id.wrapping_sub(*alive_at) < IDS_AFTER_KILL
+        });
+    }
+
     /// Notes that a call was cancelled after the latest one.
     pub(super) fn on_gap(&mut self) {
         let Some((id, caller)) = self.latest else { return };
         let follows_kill =
             self.latest_kill.is_some_and(|kill| id.wrapping_sub(kill) < IDS_AFTER_KILL);
+        self.has_suspicious_gap |= !self.suspects.is_empty() && !follows_kill;
         self.has_open_gap |= caller != Caller::Unharmed && !follows_kill;
     }
 
@@ -138,6 +171,7 @@ impl SignalWatch {
             }
             if let Some(tracer) = self.tracer.as_ref().filter(|tracer| !tracer.traces(pid)) {
                 tracer.seize(pid);
+                self.can_trace |= tracer.traces(pid);
             }
         }
     }
@@ -181,7 +215,9 @@ impl SignalWatch {
 
     /// Reports what can only be judged after the command has exited.
     pub(super) fn finish(&self, tree: &ProcessTree, sink: &mut dyn EventSink) {
-        if self.has_open_gap && self.latest.is_some_and(|(_, caller)| caller == Caller::Exposed) {
+        if self.has_suspicious_gap
+            || self.has_open_gap && self.latest.is_some_and(|(_, caller)| caller == Caller::Exposed)
+        {
             sink.on_untracked(Untracked::InterruptedCall);
         }
         let Some(state) = self.tracer.as_ref().map(Tracer::state) else { return };

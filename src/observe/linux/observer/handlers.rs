@@ -3,11 +3,14 @@
 //! result cannot be cached, because they decide whether it runs as it would unobserved.
 
 use std::ffi::c_int;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
 
 use super::Observer;
 use crate::observe::EventSink;
 use crate::observe::system::calls::{Syscall, TRACE_ME, int_arg};
-use crate::observe::system::sys::Notification;
+use crate::observe::system::sys::{self, Notification};
 use crate::observe::system::tracer::ERESTARTNOINTR;
 
 impl Observer {
@@ -23,6 +26,7 @@ impl Observer {
         let supervisor = self.tree.supervisor;
         let member = self.tree.member(pid)?;
         self.signals.on_call(notification, member.handlers, member.has_threads, sink);
+        self.signals.update_suspects(notification.id, pid, member.handlers);
         let released = match call? {
             Syscall::SetHandler => {
                 let mut action = [0; 16];
@@ -31,6 +35,15 @@ impl Observer {
                     let fields = [fields[0], fields[1]].map(u64::from_ne_bytes);
                     let (handlers, signal) = (&mut member.handlers, int_arg(args[0]));
                     self.signals.on_action(pid, supervisor, handlers, signal, fields);
+                    if signal == libc::SIGCHLD
+                        && handlers.interrupting.contains(signal)
+                        && !self.signals.has_traced(pid)
+                        && self.restart_in_shell(notification, fields[1]).is_ok()
+                    {
+                        let handlers = &mut self.tree.member(pid)?.handlers;
+                        handlers.interrupting.set(signal, false);
+                        handlers.restarting.set(signal, true);
+                    }
                 }
                 return None;
             }
@@ -53,5 +66,21 @@ impl Observer {
             _ => return None,
         };
         self.signals.release(released, thread).then_some(ERESTARTNOINTR)
+    }
+
+    /// Adds `SA_RESTART` to the action that dash is about to set. It handles the end of each child,
+    /// so without a tracer `[ -f x ]` could fail in any script. It waits with `sigsuspend`, which
+    /// the flag does not affect. The action is the C library's own copy.
+    fn restart_in_shell(&self, call: &Notification, flags: u64) -> io::Result<()> {
+        if !std::fs::read_link(format!("/proc/{}/exe", call.pid))?.ends_with("dash") {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let memory = File::options().write(true).open(format!("/proc/{}/mem", call.pid))?;
+        // The id may belong to another process by now.
+        if !sys::is_waiting(self.listener(), call.id) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let flags = flags | u64::from(libc::SA_RESTART.cast_unsigned());
+        memory.write_all_at(&flags.to_ne_bytes(), call.args[1] + size_of::<u64>() as u64)
     }
 }
