@@ -82,7 +82,7 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
         }
         return Ok(exit::OK);
     }
-    install(&dir, &args.tools).map_err(failed)?;
+    create_shims(&dir, &args.tools).and_then(|()| write_functions(&dir)).map_err(failed)?;
     let is_first_on_path = search_path().first() == Some(&dir);
     let quoted = dir.display().to_string().replace('\\', "\\\\").replace('"', "\\\"");
     let quoted = quoted.replace('$', "\\$").replace('`', "\\`");
@@ -99,14 +99,6 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
         print_text(&lines.concat())?;
     }
     Ok(exit::OK)
-}
-
-/// Adds shims to a directory. Those that it has are made to lead to this executable too.
-pub(super) fn install(dir: &Path, tools: &[String]) -> io::Result<()> {
-    let mut present = list(dir)?;
-    present.retain(|name| dir.join(name).is_symlink());
-    create_shims(dir, &[tools, &present].concat())?;
-    write_functions(dir)
 }
 
 fn search_path() -> Vec<PathBuf> {
@@ -189,7 +181,7 @@ fn is_called_from_posix_shell() -> bool {
 
 /// Creates the shims, and the marker file [`WRAPPER_DIR_MARKER`] that makes [`find_program`] skip
 /// this directory when it searches the `PATH` for the real tool.
-fn create_shims(dir: &Path, tools: &[String]) -> io::Result<()> {
+pub(super) fn create_shims(dir: &Path, tools: &[String]) -> io::Result<()> {
     crate::private_files::create_dir_all(dir)?;
     fs::write(dir.join(WRAPPER_DIR_MARKER), "")?;
     let this_program = std::env::current_exe()?;
@@ -208,7 +200,7 @@ fn create_shims(dir: &Path, tools: &[String]) -> io::Result<()> {
 }
 
 /// The names of the wrapped tools.
-fn list(dir: &Path) -> io::Result<Vec<String>> {
+pub(super) fn list(dir: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

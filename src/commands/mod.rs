@@ -26,6 +26,7 @@ mod progress;
 mod reasons;
 mod record;
 mod replay;
+mod repository;
 mod timer;
 mod watcher;
 mod workspace;
@@ -53,7 +54,7 @@ pub(crate) use self::key::search_path::{
 use self::lookup::cache::{Cache, ListId};
 use self::lookup::test_files::Notes;
 use self::lookup::turn::{self, Turn};
-pub(crate) use self::lookup::{explain, nested};
+pub(crate) use self::lookup::{explain, nested, view};
 pub(crate) use self::parts::{FileTally, PartCache, Tally, Terms, stand_in};
 use self::progress::Progress;
 pub(crate) use self::reasons::all_files_run::AllFilesRun;
@@ -204,7 +205,7 @@ async fn steps(
     // 2. Look up.
     debug!(command = %cache.host.redact(&question.line()), key = %question.key(), "looking up");
     let (found, _admission) = look_up(cache, &history, policy, &on_wait).await?;
-    agents::view::note(question, cache.fingerprints.iter());
+    view::note(question, cache.fingerprints.iter());
     let turn = match found {
         Found::Miss(turn) => turn,
         Found::Hit(outcome) => {
@@ -295,7 +296,7 @@ async fn commit(
     };
     history.add_clues(cache.question, &answer.inputs);
     let seen = cache.fingerprints.iter().chain(&answer.inputs).chain(&answer.for_replay);
-    agents::view::note(cache.question, seen);
+    view::note(cache.question, seen);
     let always_runs = answer.always_runs.take();
     let committed = cache.commit(answer).await;
     always_runs.map_or(committed, |option| Err(Unrecordable::AlwaysRuns(option)))

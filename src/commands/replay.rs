@@ -21,6 +21,8 @@ use crate::client::Policy;
 use crate::memo::Claim;
 use crate::reply::Status;
 
+/// A linter that takes less than this does not wait behind a suite.
+const QUICK_CHECK: Duration = Duration::from_millis(250);
 /// Limit on the turns that one invocation asks for.
 const MAX_TURNS: usize = 8;
 /// A turn can end before the news of its answer has arrived. The lookup is then repeated this
@@ -57,7 +59,12 @@ pub(super) async fn look_up<'a>(
     let question = cache.question;
     let on_join = |runner: &str| on_wait(Wait::SameCommand(runner));
     let found = replay_or_join(cache, history, policy, &on_join).await?;
-    let context = question.agents.as_ref().filter(|_| question.is_check);
+    // The last run may have been an early failure, so that of a pass counts too.
+    let is_quick = || {
+        history.last_run(question).is_some_and(|it| it.not_kept.is_none() && it.took < QUICK_CHECK)
+            && cache.took_before.is_some_and(|took| took < QUICK_CHECK)
+    };
+    let context = question.agents.as_ref().filter(|_| question.is_check && !is_quick());
     let (Found::Miss(turn), Some(context @ Context { agent: Some(agent), .. })) = (&found, context)
     else {
         return Ok((found, None));

@@ -106,6 +106,11 @@ class Cache(Agent):
         self.assertEqual(run("a", "localhost"), run("b", "localhost"))
         self.assertNotEqual(run("a", "localhost"), run("a", "localhost:1"))
 
+    def test_the_end_of_a_child_does_not_disturb_a_script_that_cannot_be_traced(self):
+        self.set_up()
+        self.write({"job": "for i in $(seq 99); do /bin/true &\n" + "test -f job\n" * 20 + "done"})
+        self.assertIn(", cached", self.agent("evalmesh run -v sh -ec '. ./job; wait'"))
+
     def test_parts_hit_in_another_worktree(self):
         self.set_up()
         makefile = "test: a.o b.o\n\tcc a.o b.o && ./a.out\n"
@@ -267,6 +272,18 @@ class Setup(Agent):
         self.set_up()
         self.write({"evalmesh.toml": "nonsense"})
         self.assertRegex(self.agent(CHECK), re.compile("token.*evalmesh.toml", re.DOTALL))
+
+    def test_a_shim_is_there_only_with_its_tool_and_also_after_activation(self):
+        self.set_up()
+        self.sh("python3 -m venv --without-pip .venv")
+        self.agent("command -v pipenv", status=1)
+        line = ". .venv/bin/activate && timeout 100 python -m unittest"
+        self.assertEqual(self.agent(line), self.agent(line))
+
+    def test_a_job_in_the_background_is_the_tool_itself(self):
+        self.set_up()
+        ids = self.agent("python3 -c 'import os; print(os.getpid())' & wait; echo $!").split()
+        self.assertEqual(ids[0], ids[1])
 
     def test_an_interpreter_finds_its_virtual_environment(self):
         self.set_up()

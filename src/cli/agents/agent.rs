@@ -5,14 +5,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
+use super::setup::Setup;
 use super::{claude, codex};
-use crate::commands::agents::{AgentsDir, SCRIPT};
 use crate::commands::find_program;
 
-/// Begins a comment in the shell and in TOML. `--remove` knows the set-up's entries by it.
-pub(super) const MARK: &str = "# by evalmesh";
-/// After so many seconds an agent gives up on the hook.
-pub(super) const HOOK_TIMEOUT: u8 = 10;
 const OPENCODE_PLUGIN: &str = include_str!("opencode.mjs");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -20,17 +16,6 @@ pub(super) enum Agent {
     Claude,
     Codex,
     Opencode,
-}
-
-/// What the settings of an agent get. All paths are absolute.
-#[derive(Debug)]
-pub(super) struct Setup {
-    pub(super) data: String,
-    pub(super) script: String,
-    pub(super) shims: String,
-    /// The one directory in which a sandbox may write.
-    pub(super) grant: String,
-    pub(super) has_hook: bool,
 }
 
 impl Agent {
@@ -76,12 +61,11 @@ impl Agent {
     ) -> Result<String, String> {
         match self {
             Self::Claude => claude::edit(old, new),
-            Self::Codex if path == self.user_file() => codex::edit(old, new, ""),
-            Self::Codex => codex::edit(
-                old,
-                new,
-                &std::fs::read_to_string(self.user_file()).unwrap_or_default(),
-            ),
+            Self::Codex => {
+                let of_user = Some(self.user_file()).filter(|file| file != path);
+                let inherited = of_user.and_then(|file| std::fs::read_to_string(file).ok());
+                codex::edit(old, new, &inherited.unwrap_or_default(), &self.user_dir())
+            }
             Self::Opencode => opencode_plugin(old, new),
         }
     }
@@ -94,11 +78,8 @@ impl Agent {
             Self::Codex => format!("its sandbox lets commands read all files, also {secrets}"),
             Self::Opencode => format!("it has no sandbox, so its commands can read {secrets}"),
         }];
-        if self == Self::Codex {
-            notes.extend(codex::problem_of_shell());
-            if setup.has_hook {
-                notes.push("it runs the hook once you have trusted that under /hooks".to_owned());
-            }
+        if self == Self::Codex && setup.has_hook {
+            notes.push("it runs the hook once you have trusted that under /hooks".to_owned());
         }
         notes
     }
@@ -114,47 +95,6 @@ impl Agent {
             Self::Opencode => dir("XDG_CONFIG_HOME", ".config").join("opencode"),
         }
     }
-}
-
-impl Setup {
-    /// `None` unless all paths are text that a `PATH` and a rule of permissions take literally.
-    pub(super) fn new(data_dir: &Path, grant: &Path, has_hook: bool) -> Option<Self> {
-        let dir = AgentsDir::beside(data_dir);
-        // bash expands `BASH_ENV`.
-        let is_special = |c: char| c.is_control() || r#":*?[]$`"\"#.contains(c);
-        let text = |it: &Path| it.to_str().filter(|it| !it.contains(is_special)).map(str::to_owned);
-        Some(Self {
-            data: text(&std::path::absolute(data_dir).ok()?.components().collect::<PathBuf>())?,
-            script: text(&dir.0.join(SCRIPT))?,
-            shims: text(&dir.shims())?,
-            grant: text(grant)?,
-            has_hook,
-        })
-    }
-
-    /// Status 2 would keep the agent working, so the line succeeds whatever evalmesh does.
-    pub(super) fn hook(&self, agent: Agent) -> String {
-        let program = quoted(&format!("{}/evalmesh", self.shims));
-        format!(
-            "{program} agent-hook --data {} {} || true {MARK}",
-            quoted(&self.data),
-            agent.name()
-        )
-    }
-
-    pub(super) fn script_text(&self) -> String {
-        let body = include_str!("evalmesh.sh");
-        format!(
-            "evalmesh_data={}\nevalmesh_shims={}\n{body}",
-            quoted(&self.data),
-            quoted(&self.shims)
-        )
-    }
-}
-
-/// One word for a shell.
-pub(super) fn quoted(text: &str) -> String {
-    shlex::try_quote(text).expect("the paths of a set-up have no NUL").into_owned()
 }
 
 fn opencode_plugin(old: &str, new: Option<&Setup>) -> Result<String, String> {

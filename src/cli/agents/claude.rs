@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jsonc_parser::ParseOptions;
 use jsonc_parser::cst::{CstArray, CstInputValue, CstNode, CstObject, CstRootNode};
 
-use super::agent::{Agent, HOOK_TIMEOUT, MARK, Setup, quoted};
+use super::setup::{HOOK_TIMEOUT, MARK, Setup, quoted};
 use crate::commands::agents::AGENT_VAR;
 
 const SESSION_START: &str = "hooks.SessionStart";
@@ -67,14 +67,16 @@ fn add(settings: &CstObject, setup: &Setup) -> Result<(), String> {
     let command = format!(r#"printf '%s\n' {line} >> "$CLAUDE_ENV_FILE" || true {MARK} {added}"#);
     create_list(settings, SESSION_START)?.append(hook(&command));
     if setup.has_hook {
-        create_list(settings, STOP)?.append(hook(&setup.hook(Agent::Claude)));
+        create_list(settings, STOP)?.append(hook(&setup.hook("claude")));
     }
     Ok(())
 }
 
 fn hook(command: &str) -> CstInputValue {
     let timeout = u32::from(HOOK_TIMEOUT);
-    jsonc_parser::json!({ "hooks": [{ "type": "command", "command": command, "timeout": timeout }] })
+    jsonc_parser::json!({
+        "hooks": [{ "type": "command", "command": command, "timeout": timeout }]
+    })
 }
 
 /// Returns the paths of the lists from which something was taken.

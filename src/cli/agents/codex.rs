@@ -7,21 +7,27 @@ use std::path::Path;
 
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
-use super::agent::{Agent, HOOK_TIMEOUT, MARK, Setup};
+use super::setup::{HOOK_TIMEOUT, MARK, Setup};
 use crate::commands::agents::{AGENT_VAR, SCRIPT};
 
 const VARIABLES: [&str; 2] = ["shell_environment_policy", "set"];
 const SANDBOX: [&str; 1] = ["sandbox_workspace_write"];
 const HOOKS: [&str; 1] = ["hooks"];
 const ROOTS: &str = "writable_roots";
+const COPY_MARK: &str = "# evalmesh has copied this one from your settings";
 const STOP: &str = "Stop";
 /// Where the sandbox denies `getpeername`, a bash of the first level takes itself for a remote
 /// shell, and does not read `BASH_ENV`.
 const SHELL_LEVEL: (&str, &str) = ("SHLVL", "2");
 const LINE_FOR_ZSH: &str = r#"[ -z "$EVALMESH_AGENT" ] || [ ! -r "$BASH_ENV" ] || . "$BASH_ENV""#;
 
-/// `inherited` has the user's settings if these are a project's.
-pub(super) fn edit(old: &str, new: Option<&Setup>, inherited: &str) -> Result<String, String> {
+/// `inherited` has the user's settings if these are a project's. They lie in `user_dir`.
+pub(super) fn edit(
+    old: &str,
+    new: Option<&Setup>,
+    inherited: &str,
+    user_dir: &Path,
+) -> Result<String, String> {
     if new.is_none() && !old.contains(SCRIPT) {
         return Ok(old.to_owned());
     }
@@ -32,7 +38,7 @@ pub(super) fn edit(old: &str, new: Option<&Setup>, inherited: &str) -> Result<St
     })?;
     remove(&mut settings);
     if let Some(setup) = new {
-        add(&mut settings, setup, &inherited.parse().unwrap_or_default())?;
+        add(&mut settings, setup, &inherited.parse().unwrap_or_default(), user_dir)?;
     }
     for path in [&VARIABLES[..], &SANDBOX, &HOOKS] {
         prune(settings.as_table_mut(), path);
@@ -44,8 +50,23 @@ pub(super) fn edit(old: &str, new: Option<&Setup>, inherited: &str) -> Result<St
     Ok(text)
 }
 
-/// Says so if the shell that Codex starts does not read the script.
-pub(super) fn problem_of_shell() -> Option<String> {
+/// What keeps the set-up from working. `files` has the project's settings, and then the user's.
+pub(super) fn obstacle(files: [String; 2]) -> Option<String> {
+    let files = files.map(|text| text.parse().unwrap_or_default());
+    let setting = |path: &[&str], name| files.iter().find_map(|file| get(file, path, name));
+    if setting(&[], "default_permissions").is_some() {
+        return Some("with `default_permissions`, you have to grant the cache yourself".to_owned());
+    }
+    if setting(&[], "sandbox_mode").and_then(Item::as_str) == Some("read-only") {
+        return Some("nothing is cached while `sandbox_mode` is `read-only`".to_owned());
+    }
+    let passed = setting(&VARIABLES[..1], "include_only").and_then(Item::as_array);
+    let needed = ["BASH_ENV", AGENT_VAR, SHELL_LEVEL.0];
+    if passed.is_some_and(|it| {
+        !it.is_empty() && !needed.iter().all(|name| it.to_string().contains(name))
+    }) {
+        return Some(format!("`include_only` has to list {}", needed.join(", ")));
+    }
     let is_zsh = std::env::var_os("SHELL").is_some_and(|it| Path::new(&it).ends_with("zsh"));
     let profile = std::fs::read_to_string(std::env::home_dir()?.join(".zshenv"));
     (is_zsh && !profile.is_ok_and(|it| it.contains(AGENT_VAR)))
@@ -59,7 +80,12 @@ pub(super) fn trusts<'a>(settings: &str, mut dirs: impl Iterator<Item = &'a Path
     dirs.find_map(level) == Some("trusted")
 }
 
-fn add(settings: &mut DocumentMut, setup: &Setup, inherited: &DocumentMut) -> Result<(), String> {
+fn add(
+    settings: &mut DocumentMut,
+    setup: &Setup,
+    inherited: &DocumentMut,
+    user_dir: &Path,
+) -> Result<(), String> {
     let scripts = [&*settings, inherited].map(|it| get(it, &VARIABLES, "BASH_ENV")?.as_str());
     let exported = std::env::var("BASH_ENV").ok().filter(|it| !it.is_empty());
     if scripts.into_iter().chain([exported.as_deref()]).flatten().any(|it| !it.ends_with(SCRIPT)) {
@@ -71,26 +97,29 @@ fn add(settings: &mut DocumentMut, setup: &Setup, inherited: &DocumentMut) -> Re
     }
 
     let roots = create(settings, &SANDBOX)?.entry(ROOTS).or_insert_with(|| {
-        // A project's list takes the place of the user's.
-        let mut copy = Array::new();
-        let roots = get(inherited, &SANDBOX, ROOTS).and_then(Item::as_array).into_iter().flatten();
-        for root in roots.filter_map(Value::as_str).filter(|root| !is_grant(root)) {
-            let absolute = Agent::Codex.user_file().with_file_name(root).display().to_string();
-            let root = Value::from(if root.starts_with('~') { root } else { &absolute });
-            copy.push_formatted(root.decorated(format!("\n  {MARK}, from your settings\n  "), ""));
-        }
-        copy.set_trailing(format!(" {MARK}\n"));
-        copy.set_trailing_comma(true);
-        copy.into()
+        let mut list = Array::new();
+        list.set_trailing(format!(" {MARK}\n"));
+        list.set_trailing_comma(true);
+        list.into()
     });
     let roots = roots.as_array_mut().ok_or(format!("`{ROOTS}` is no list"))?;
+    // A project's list takes the place of the user's.
+    if roots.to_string().contains(MARK) {
+        let of_user =
+            get(inherited, &SANDBOX, ROOTS).and_then(Item::as_array).into_iter().flatten();
+        for root in of_user.filter_map(Value::as_str).filter(|root| !is_grant(root)) {
+            let absolute = user_dir.join(root).display().to_string();
+            let root = Value::from(if root.starts_with('~') { root } else { &absolute });
+            roots.insert_formatted(0, root.decorated(format!("\n  {COPY_MARK}\n  "), ""));
+        }
+    }
     // At the end it would come between the last root and a comment on that.
     roots.insert_formatted(0, Value::from(&setup.grant).decorated("", ""));
 
     if setup.has_hook {
         let hook = InlineTable::from_iter([
             ("type", Value::from("command")),
-            ("command", setup.hook(Agent::Codex).into()),
+            ("command", setup.hook("codex").into()),
             ("timeout", i64::from(HOOK_TIMEOUT).into()),
         ]);
         let group = InlineTable::from_iter([("hooks", Array::from_iter([hook]))]);
@@ -121,7 +150,8 @@ fn remove(settings: &mut DocumentMut) {
     {
         // A list of the user's own stays even if it is empty, since it hides the inherited one.
         let was_added = roots.trailing().as_str().is_some_and(|it| it.contains(MARK));
-        roots.retain(|it| !it.as_str().is_some_and(is_grant) && !it.to_string().contains(MARK));
+        roots
+            .retain(|it| !it.as_str().is_some_and(is_grant) && !it.to_string().contains(COPY_MARK));
         if was_added && roots.is_empty() {
             sandbox.remove(ROOTS);
         }
@@ -142,6 +172,11 @@ fn remove(settings: &mut DocumentMut) {
         Some(Item::Value(Value::Array(groups))) => {
             groups.iter_mut().filter_map(Value::as_inline_table_mut).for_each(|it| remove_hook(it));
             groups.retain(|group| !group.as_inline_table().is_some_and(InlineTable::is_empty));
+            if groups.is_empty()
+                && let Some(hooks) = table(settings, &HOOKS)
+            {
+                hooks.remove(STOP);
+            }
         }
         _ => {}
     }

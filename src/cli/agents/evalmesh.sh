@@ -1,6 +1,18 @@
-# shellcheck shell=sh disable=SC1091,SC2154,SC3028
+# shellcheck shell=sh disable=SC3028,SC3045,SC3047
 # Puts the shims of evalmesh on the PATH of a coding agent's shell. `evalmesh init --agents` writes
-# this file, and sets evalmesh_data and evalmesh_shims in its first lines.
+# this file, and fills in the words between the at signs.
+{ evalmesh_options=$-; set +x; } 2>/dev/null
+evalmesh_shims=@SHIMS@
+
+# A shim would make a missing tool seem installed. So those that the set-up has not found have
+# directories of their own.
+evalmesh_add_shims() {
+    # shellcheck disable=SC2043
+    for evalmesh_tool in @TOOLS@; do
+        ! command -v "$evalmesh_tool" >/dev/null || PATH=$evalmesh_shims/.$evalmesh_tool:$PATH
+    done
+    PATH=$evalmesh_shims:$PATH
+}
 
 evalmesh_typed=${BASH_EXECUTION_STRING-${ZSH_EXECUTION_STRING-}}
 # Through BASH_ENV, the scripts that an agent starts get here too. They have the PATH already.
@@ -9,20 +21,27 @@ then
     # If evalmesh is missing or broken, the agent gets the tools themselves.
     case $({ BASH_ENV='' "$evalmesh_shims/evalmesh" --version || true; } 2>/dev/null </dev/null) in
     "evalmesh "*)
-        export EVALMESH_DATA="${EVALMESH_DATA:-$evalmesh_data}"
+        [ -n "${EVALMESH_DATA-}" ] || export EVALMESH_DATA=@DATA@
         export EVALMESH_AGENT="${EVALMESH_AGENT:-agent}"
-        [ "${PATH%%:*}" = "$evalmesh_shims" ] || export PATH="$evalmesh_shims:$PATH"
-        [ ! -r "$evalmesh_shims/.functions.sh" ] || . "$evalmesh_shims/.functions.sh"
+        [ "${PATH%%:*}" = "$evalmesh_shims" ] && [ -n "${EVALMESH_TYPED-}" ] || evalmesh_add_shims
+
+        # Activating a virtual environment puts that first. Shell functions would get around it,
+        # but after `python server.py &`, `$!` would then be a subshell.
+        if [ -n "${BASH_EXECUTION_STRING-}" ] && [ -z "$(trap -p DEBUG)" ]; then
+            trap '{ [[ ${PATH-} != "${VIRTUAL_ENV-:}/bin:"* ]] || evalmesh_add_shims "$_"; } 2>&-' \
+                DEBUG
+        fi
 
         # By this the hook tells `SKIP=1 pytest` from `pytest`. Agents wrap it in code of their own.
-        [ "${#evalmesh_typed}" -lt 16000 ] || evalmesh_typed=
         case $evalmesh_typed in
         *__CODEX_SNAPSHOT_*) evalmesh_typed= ;;
         *"&& eval "*) [ -z "${CLAUDECODE-}" ] || evalmesh_typed=${evalmesh_typed#*"&& eval "} ;;
         esac
         evalmesh_typed="${EVALMESH_TYPED-};$evalmesh_typed"
-        [ "${#evalmesh_typed}" -gt 16000 ] || export EVALMESH_TYPED="$evalmesh_typed"
+        # A text that is too long for a variable counts as one that changes some.
+        [ "${#evalmesh_typed}" -lt 16000 ] || evalmesh_typed="unset any"
+        export EVALMESH_TYPED="$evalmesh_typed"
         ;;
     esac
 fi
-unset evalmesh_data evalmesh_shims evalmesh_typed
+case $evalmesh_options in *x*) set -x ;; esac

@@ -9,6 +9,7 @@ mod change;
 mod claude;
 mod codex;
 pub(super) mod report;
+mod setup;
 #[cfg(test)]
 mod tests;
 
@@ -17,11 +18,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use self::agent::{Agent, MARK, Setup};
+use self::agent::Agent;
 use self::change::{Change, unwritable};
+use self::setup::{MARK, Setup};
 use super::command::{current_dir, settings_failure};
 use super::{DataDir, Failure, exit, note, parse_size, print_text, printable, wrap};
-use crate::commands::agents::{AgentsDir, Repository, Settings};
+use crate::commands::agents::{AgentsDir, Repository, Required, Settings};
 use crate::commands::{Project, find_program};
 use crate::private_files;
 
@@ -88,7 +90,7 @@ pub(super) fn init(args: &Args) -> Result<u8, Failure> {
     let data_dir = args.data.resolve()?;
     let dir = AgentsDir::beside(&data_dir);
     // This replaces a damaged file.
-    let settings = args.applied_to(dir.settings().unwrap_or_default(), &scope);
+    let settings = args.applied_to(dir.settings().unwrap_or_default(), &scope, workspace);
     let setup = scope.setup(&data_dir, &settings)?;
 
     let changes = scope.plan(&agents, Some(&setup).filter(|_| !args.remove))?;
@@ -105,12 +107,12 @@ pub(super) fn init(args: &Args) -> Result<u8, Failure> {
         }
         return Ok(exit::OK);
     }
-    let tools = tools(&project, workspace, &data_dir, &settings);
-    install(&dir, &settings, &setup, &tools).map_err(|error| unwritable(&dir.0, &error))?;
+    let tools =
+        install(&dir, &settings, &setup, &project).map_err(|error| unwritable(&dir.0, &error))?;
     Change::apply_all(&changes)?;
-    note!("Shims: {}. Start the agents anew.", printable(&tools.join(", ")));
+    note!("Tools found: {}. Start the agents anew.", printable(&tools.join(", ")));
     for agent in &agents {
-        for line in agent.notes(&setup) {
+        for line in agent.notes(&setup).into_iter().chain(report::obstacle(*agent, workspace)) {
             note!("{}: {}", agent.name(), printable(&line));
         }
     }
@@ -154,46 +156,54 @@ fn show(changes: &[Change]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The programs that get shims. With one for a missing program, scripts would take that for
-/// installed.
-fn tools(project: &Project, workspace: &Path, data: &Path, settings: &Settings) -> Vec<String> {
-    let required = settings.required.values().flatten().filter_map(|argv| argv.first().cloned());
-    let known = project.programs_with_checks().chain(LAUNCHERS).map(str::to_owned);
-    let wrapped = wrap::check(data).into_iter().map(|(tool, _)| tool);
-    let is_installed = |tool: &String| {
-        let dirs = [".venv/bin", "venv/bin"];
-        find_program(Path::new(tool)).is_some()
-            || dirs.iter().any(|dir| workspace.join(dir).join(tool).exists())
-    };
-    let required = required.filter(|tool| project.is_check(std::slice::from_ref(tool)));
-    let mut all: BTreeSet<_> = known.filter(is_installed).chain(required).chain(wrapped).collect();
-    all.retain(|tool| !tool.contains('/') && !tool.starts_with('.'));
-    all.into_iter().collect()
-}
-
+/// Writes the agents' directory. Returns the installed tools that have shims.
 fn install(
     dir: &AgentsDir,
     settings: &Settings,
     setup: &Setup,
-    tools: &[String],
-) -> io::Result<()> {
+    project: &Project,
+) -> io::Result<Vec<String>> {
     dir.save(settings)?;
     // A sandbox can neither grant nor hide a directory that is missing.
     private_files::create_dir_all(Path::new(&setup.grant))?;
     private_files::create_dir_all(Path::new(&setup.data))?;
-    wrap::install(&dir.shims(), &[tools, &["evalmesh".to_owned()]].concat())?;
-    private_files::replace(Path::new(&setup.script), setup.script_text().as_bytes())
+
+    let known = project.programs_with_checks().chain(LAUNCHERS).map(str::to_owned);
+    let mut tools: BTreeSet<_> = known.chain(wrap::list(&dir.shims())?).collect();
+    tools.retain(|it| !it.is_empty() && !it.contains(['/', '.', '*']) && it != "evalmesh");
+    // That of a project or an active environment is not in every shell.
+    let environments: Vec<_> =
+        ["VIRTUAL_ENV", "CONDA_PREFIX"].into_iter().filter_map(std::env::var_os).collect();
+    let is_global = |path: PathBuf| {
+        !environments.iter().any(|dir| path.starts_with(dir))
+            && !path.iter().any(|it| it == "node_modules")
+    };
+    let (found, optional): (Vec<_>, Vec<_>) =
+        tools.into_iter().partition(|it| find_program(Path::new(it)).is_some_and(is_global));
+    wrap::create_shims(&dir.shims(), &[&found[..], &["evalmesh".to_owned()]].concat())?;
+    for tool in &optional {
+        wrap::create_shims(&dir.shim_of(tool), std::slice::from_ref(tool))?;
+        if dir.shims().join(tool).is_symlink() {
+            fs::remove_file(dir.shims().join(tool))?;
+        }
+    }
+    private_files::replace(Path::new(&setup.script), setup.script_text(&optional).as_bytes())?;
+    Ok(found)
 }
 
 impl Args {
     /// What is not given stays as it was.
-    fn applied_to(&self, mut settings: Settings, scope: &Scope) -> Settings {
+    fn applied_to(&self, mut settings: Settings, scope: &Scope, workspace: &Path) -> Settings {
         settings.slots = self.slots.unwrap_or(settings.slots);
         settings.max_wait = self.max_wait.unwrap_or(settings.max_wait);
         settings.cache_size = self.cache_size.unwrap_or(settings.cache_size);
         if !self.require.is_empty() {
-            let checks = self.require.iter().map(|check| check.0.clone()).collect();
-            settings.required.insert(scope.name().to_owned(), checks);
+            let root = scope.repository.as_ref().and_then(|it| it.worktree(workspace));
+            let dir = root.and_then(|root| workspace.strip_prefix(root).ok()).map(Path::to_owned);
+            let lines = self.require.iter().map(|check| check.0.clone()).collect();
+            settings
+                .required
+                .insert(scope.name().to_owned(), Required { dir: dir.unwrap_or_default(), lines });
         } else if self.remove && self.agents.as_ref().is_some_and(Vec::is_empty) {
             settings.required.remove(scope.name());
         }
@@ -282,17 +292,25 @@ impl Check {
         if words.starts_with(&["evalmesh".to_owned(), "run".to_owned()]) {
             words.drain(..2);
         }
-        let is_operator = |word: &String| {
-            ["&&", "||", "|", "&"].contains(&&**word)
-                || word.ends_with(';')
-                || word.trim_start_matches(['1', '2']).starts_with(['<', '>'])
-        };
+        let mut quote = None;
+        let has_syntax = line.chars().any(|c| {
+            match quote {
+                None if c == '"' || c == '\'' => quote = Some(c),
+                Some(open) if c == open => quote = None,
+                _ => {}
+            }
+            match quote {
+                None => "&|;<>(*?[{~$`\n".contains(c),
+                Some('"') => "$`".contains(c),
+                Some(_) => false,
+            }
+        });
         match words.first() {
             None => Err("it is empty"),
             Some(first) if first.contains('=') || first.starts_with('-') => {
                 Err("it must begin with a program")
             }
-            _ if words.iter().any(is_operator) => Err("give each command a --require of its own"),
+            _ if has_syntax => Err("it must be one command, with nothing that a shell expands"),
             _ => Ok(Self(words)),
         }
     }

@@ -1,4 +1,4 @@
-//! What `doctor`, `status` and `saved` say about agents.
+//! What `doctor` says about agents.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,11 +6,12 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use super::agent::{Agent, Setup};
+use super::agent::Agent;
+use super::setup::Setup;
 use super::{Scope, codex};
 use crate::commands::Project;
 use crate::commands::agents::{AgentsDir, SCRIPT};
-use crate::node::activity::{Problem, SavedCommand, Savings};
+use crate::node::activity::Problem;
 
 const SET_UP: &str = "run `evalmesh init --agents`";
 
@@ -80,7 +81,7 @@ fn check_setup(agent: Agent, path: &Path, scope: &Scope, data_dir: &Path) -> Res
 }
 
 /// What keeps checks from being cached although the set-up is right.
-fn obstacle(agent: Agent, workspace: &Path) -> Option<String> {
+pub(super) fn obstacle(agent: Agent, workspace: &Path) -> Option<String> {
     if agent == Agent::Claude {
         let local = workspace.join(agent.project_file());
         let files = [agent.user_file(), local.with_file_name("settings.json"), local];
@@ -100,7 +101,8 @@ fn obstacle(agent: Agent, workspace: &Path) -> Option<String> {
     if !crate::observe::is_allowed() {
         return Some("commands cannot be observed here".to_owned());
     }
-    codex::problem_of_shell().filter(|_| agent == Agent::Codex)
+    let files = [workspace.join(agent.project_file()), agent.user_file()];
+    if agent == Agent::Codex { codex::obstacle(files.map(|it| text_of(&it))) } else { None }
 }
 
 fn puts_shims_first(setup: &Setup) -> bool {
@@ -111,16 +113,4 @@ fn puts_shims_first(setup: &Setup) -> bool {
 
 fn text_of(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
-}
-
-/// Adds the hits in sandboxes to those of the node.
-pub(in crate::cli) fn add_savings(savings: &mut Savings, data_dir: &Path) {
-    let Some(counts) = AgentsDir::beside(data_dir).counts() else { return };
-    savings.saved_ms = savings.saved_ms.saturating_add(counts.total.saved_ms);
-    savings.commands.extend(counts.commands.into_iter().map(|(line, row)| SavedCommand {
-        command: format!("in a sandbox: {line}"),
-        hits: row.hits,
-        saved_ms: row.saved_ms,
-    }));
-    savings.commands.sort_by_key(|row| std::cmp::Reverse(row.saved_ms));
 }

@@ -1,9 +1,9 @@
-use super::agent::Setup;
+use super::setup::Setup;
 use super::{Check, Path, claude, codex};
 
 type Edit = fn(&str, Option<&Setup>) -> Result<String, String>;
 
-const CODEX: Edit = |old, new| codex::edit(old, new, "");
+const CODEX: Edit = |old, new| codex::edit(old, new, "", Path::new("/"));
 
 fn setup() -> Setup {
     let grant = Path::new("/it's/data-agents/cache/app");
@@ -54,9 +54,11 @@ fn the_settings_of_codex_come_back_as_they_were() {
 #[test]
 fn a_project_keeps_the_roots_that_the_user_has_granted() {
     const USER: &str = "sandbox_workspace_write.writable_roots = ['/mine']";
-    let new = assert_round_trip(|old, new| codex::edit(old, new, USER), "");
-    let new: toml::Table = new.parse().unwrap();
-    assert_eq!(new["sandbox_workspace_write"]["writable_roots"][1].as_str(), Some("/mine"));
+    let new = assert_round_trip(|old, new| codex::edit(old, new, USER, Path::new("/")), "");
+    let extended = new.replace("\n]", "\n'/later',\n]");
+    let new = codex::edit(&extended, Some(&setup()), USER, Path::new("/")).unwrap();
+    let roots = &new.parse::<toml::Table>().unwrap()["sandbox_workspace_write"]["writable_roots"];
+    assert_eq!(*roots, vec![&*setup().grant, "/mine", "/later"].into());
 }
 
 #[test]
@@ -72,7 +74,7 @@ fn settings_of_another_shape_are_refused() {
 #[test]
 fn a_required_check_is_one_command() {
     assert_eq!(Check::parse("evalmesh run pytest -k 'a|b'").unwrap().0, ["pytest", "-k", "a|b"]);
-    for line in ["", "a 'b", "A=1 make", "make && make test", "make; a", "make 2>&1"] {
+    for line in ["", "a 'b", "A=1 make", "make && make test", "make; a", "make 2>&1", "a *.py"] {
         assert!(Check::parse(line).is_err(), "{line}");
     }
 }

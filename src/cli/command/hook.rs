@@ -15,7 +15,8 @@ use super::{DEFAULT_MAX_AGE, current_dir, settings_failure};
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, print_text, runtime};
 use crate::client::directory::{Directory, Files};
-use crate::commands::agents::{Context, View};
+use crate::commands::agents::Context;
+use crate::commands::view::View;
 use crate::commands::{Project, Question, explain};
 
 /// An event includes the agent's last message.
@@ -46,18 +47,26 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         return Ok(exit::OK);
     }
     let cwd = event.cwd.and_then(|it| it.canonicalize().ok()).map_or_else(current_dir, Ok)?;
-    let (root, project) = Project::find(&cwd).map_err(settings_failure)?;
-    let store = Store::find(&args.node, root)?;
+    // Claude Code reports where its shell is now, which may be in another repository.
+    let start = std::env::var_os("CLAUDE_PROJECT_DIR").filter(|_| args.agent == "claude");
+    let start = start.and_then(|it| std::fs::canonicalize(it).ok()).unwrap_or_else(|| cwd.clone());
+    let (workspace, _) = Project::find(&start).map_err(settings_failure)?;
+    let store = Store::find(&args.node, workspace)?;
     let Some(context) = &store.agents else { return Ok(exit::OK) };
+    let Some(required) = context.required() else { return Ok(exit::OK) };
+    let worktree = [&cwd, &start].into_iter().find_map(|dir| context.repository.worktree(dir));
+    let root: &PathBuf = &worktree.unwrap_or(workspace).iter().chain(&required.dir).collect();
 
     let runtime = runtime()?;
     let mut open = Vec::new();
-    for argv in context.required() {
+    for argv in &required.lines {
         let question = Question::without_program(argv, root).map_err(settings_failure)?;
         let Some(question) = question else { continue };
+        let is_check = question.is_check;
         if !runtime.block_on(is_green(&store, context, &args.agent, question))? {
-            let has_shim = !argv[0].contains('/') && context.dir.shims().join(&argv[0]).exists();
-            let start = if has_shim && project.is_check(argv) { "" } else { "evalmesh run " };
+            let shims = [context.dir.shims().join(&argv[0]), context.dir.shim_of(&argv[0])];
+            let has_shim = !argv[0].contains('/') && shims.iter().any(|shim| shim.exists());
+            let start = if has_shim && is_check { "" } else { "evalmesh run " };
             let line = shlex::try_join(argv.iter().map(String::as_str)).unwrap_or_default();
             open.push(format!("    {start}{line}"));
         }
@@ -85,7 +94,7 @@ async fn is_green(
     let load = |files: io::Result<Files>| View::load(&files.ok()?, agent, &question).ok();
     let outside = load(Files::open(&context.dir.0));
     let is_later = |view: &View| outside.as_ref().is_none_or(|it| it.taken_at < view.taken_at);
-    let (view, host) = match (load(cache()).filter(is_later), outside) {
+    let (mut view, host) = match (load(cache()).filter(is_later), outside) {
         (Some(view), _) => match cache().and_then(|files| Directory::inspect(&files)) {
             Ok(directory) => (view, host_of(directory)),
             Err(_) => return Ok(false),
@@ -96,5 +105,5 @@ async fn is_green(
     view.apply_to(&mut question);
     let host = host.max_age(DEFAULT_MAX_AGE);
     // A damaged cache proves nothing.
-    Ok(explain::is_green(&host, &store.dir, &question).await.unwrap_or(false))
+    Ok(explain::is_green(&host, &store.dir, &question, &view).await.unwrap_or(false))
 }

@@ -1,7 +1,7 @@
 //! `evalmesh saved` and `evalmesh flaky`: reports on the commands that `evalmesh run` has cached.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
@@ -12,6 +12,7 @@ use crate::cassette::Selection;
 use crate::cli::names::Names;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, overview, print_text, runtime};
+use crate::commands::agents::AgentsDir;
 use crate::commands::explain;
 use crate::error::EvalError;
 use crate::memo::{FLAKY, refuted};
@@ -54,7 +55,7 @@ pub(in crate::cli) fn saved(args: &SavedArgs) -> Result<u8, Failure> {
         return print_text(&overview::saved_by_fleet(machines, args.json)).map(|()| exit::OK);
     }
     let mut savings = overview::savings(&data_dir)?;
-    crate::cli::agents::report::add_savings(&mut savings, &data_dir);
+    add_savings(&mut savings, &data_dir);
     let Savings { saved_ms, commands, models, .. } = savings;
     if args.json {
         let object = json!({ "saved_ms": saved_ms, "commands": commands, "models": models });
@@ -137,4 +138,16 @@ fn describe(
         "{age} ago on {}, unlike {unlike}  {title}\n    evalmesh get {id}\n",
         names.label(*by)
     ))
+}
+
+/// Adds the hits in sandboxes to those of the node.
+fn add_savings(savings: &mut Savings, data_dir: &Path) {
+    let Some(counts) = AgentsDir::beside(data_dir).counts() else { return };
+    savings.saved_ms = savings.saved_ms.saturating_add(counts.total.saved_ms);
+    savings.commands.extend(counts.commands.into_iter().map(|(line, row)| SavedCommand {
+        command: format!("in a sandbox: {line}"),
+        hits: row.hits,
+        saved_ms: row.saved_ms,
+    }));
+    savings.commands.sort_by_key(|row| std::cmp::Reverse(row.saved_ms));
 }

@@ -6,7 +6,6 @@
 
 pub(super) mod queue;
 pub(super) mod shell;
-pub(super) mod view;
 
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
@@ -17,8 +16,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::shell::{AGENT_VAR, SCRIPT, is_for_shell};
-pub(crate) use self::view::View;
-use super::key::repository;
+use super::repository;
 use crate::client::directory::{Counts, Directory, Files};
 use crate::id::Digest;
 
@@ -40,8 +38,16 @@ pub(crate) struct Settings {
     pub(crate) max_wait: Duration,
     /// In bytes, for each repository.
     pub(crate) cache_size: u64,
-    /// The command lines that the hook asks for, by [`Repository::name`] or [`Self::USER`].
-    pub(crate) required: BTreeMap<String, Vec<Vec<String>>>,
+    /// By [`Repository::name`] or [`Self::USER`].
+    pub(crate) required: BTreeMap<String, Required>,
+}
+
+/// The checks that the hook asks for.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Required {
+    /// Where they run, relative to the root of a worktree.
+    pub(crate) dir: PathBuf,
+    pub(crate) lines: Vec<Vec<String>>,
 }
 
 /// A git repository with all its worktrees, or else a single project.
@@ -74,6 +80,11 @@ impl AgentsDir {
 
     pub(crate) fn shims(&self) -> PathBuf {
         self.0.join("bin")
+    }
+
+    /// The directory for the shim of a tool that only some shells have.
+    pub(crate) fn shim_of(&self, tool: &str) -> PathBuf {
+        self.shims().join(format!(".{tool}"))
     }
 
     pub(crate) fn caches(&self) -> PathBuf {
@@ -138,6 +149,12 @@ impl Settings {
 }
 
 impl Repository {
+    /// The root of its worktree in which `dir` lies, also if another repository lies between.
+    pub(crate) fn worktree<'a>(&self, dir: &'a Path) -> Option<&'a Path> {
+        self.git_dir.as_ref()?;
+        dir.ancestors().find(|it| it.join(".git").exists() && Self::of(it).git_dir == self.git_dir)
+    }
+
     pub(crate) fn of(workspace: &Path) -> Self {
         // Codex shows an empty `.git` in each directory that may be written.
         let own = |dir: &Path| dir.join(".git/HEAD").exists().then(|| dir.join(".git"));
@@ -177,10 +194,9 @@ impl Context {
         self.dir.caches().join(&self.repository.name)
     }
 
-    /// The checks that the hook asks for.
-    pub(crate) fn required(&self) -> &[Vec<String>] {
+    pub(crate) fn required(&self) -> Option<&Required> {
         let all = &self.settings.required;
-        all.get(&self.repository.name).or(all.get(Settings::USER)).map_or(&[], Vec::as_slice)
+        all.get(&self.repository.name).or(all.get(Settings::USER))
     }
 
     /// Where this process may write. One outside never writes where a sandbox can.

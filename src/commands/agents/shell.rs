@@ -10,7 +10,7 @@ pub(crate) const AGENT_VAR: &str = "EVALMESH_AGENT";
 /// The file in the agents' directory that their shells read.
 pub(crate) const SCRIPT: &str = "evalmesh.sh";
 /// The text that the agent has given to its shell.
-pub(super) const TYPED_VAR: &str = "EVALMESH_TYPED";
+pub(crate) const TYPED_VAR: &str = "EVALMESH_TYPED";
 
 /// What Claude Code's sandbox sets anew for each of its starts, or for each checkout.
 #[derive(Default)]
@@ -60,14 +60,21 @@ pub(crate) fn without_credentials(value: &OsString) -> OsString {
 }
 
 /// Whether a text for a shell changes the variables of its commands.
-pub(super) fn changes_variables(typed: &str, is_exported: impl Fn(&str) -> bool) -> bool {
+pub(crate) fn changes_variables(typed: &str, is_exported: impl Fn(&str) -> bool) -> bool {
     let is_separator = |c: char| c.is_whitespace() || ";&|()'\"`".contains(c);
     let words: Vec<_> = typed.split(is_separator).filter(|word| !word.is_empty()).collect();
     let assigns = |word: &&str| {
         word.split_once('=').is_some_and(|(name, _)| is_exported(name.trim_end_matches('+')))
     };
-    let unsets = |pair: &[&str]| pair[0] == "unset" || pair[0] == "env" && pair[1].starts_with('-');
-    words.iter().any(assigns) || words.windows(2).any(unsets)
+    let is_computed = |word: &str| word.starts_with('$');
+    let changes = |pair: &[&str]| match pair[0] {
+        "unset" => true,
+        "env" => pair[1].starts_with('-') || is_computed(pair[1]),
+        "export" => is_computed(pair[1]),
+        "set" => pair[1] == "-a",
+        _ => false,
+    };
+    words.iter().any(assigns) || words.windows(2).any(changes)
 }
 
 #[cfg(test)]
@@ -77,7 +84,9 @@ mod tests {
     #[test]
     fn a_line_that_sets_or_removes_a_variable_is_not_the_shells_own() {
         let changes = |typed| changes_variables(typed, |name| name == "SKIP");
-        for typed in ["SKIP=1 pytest", "export SKIP+=a;make", "'SKIP=1 a'", "env -u CI pytest"] {
+        for typed in
+            ["SKIP=1 pytest", "export SKIP+=a;make", "'SKIP=1 a'", "env -u CI a", "env $(b) a"]
+        {
             assert!(changes(typed), "{typed}");
         }
         for typed in ["pytest", "rc=0; pytest --tb=short", ". .venv/bin/activate && pytest"] {

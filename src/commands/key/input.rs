@@ -19,8 +19,9 @@ use walkdir::WalkDir;
 
 use super::locations::{self, Location, portable_text};
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::{confinement, libraries, package_scope, repository, search_path, texts, variables};
+use super::{confinement, libraries, package_scope, search_path, texts, variables};
 use crate::commands::config::patterns::Glob;
+use crate::commands::repository;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::entry::Key;

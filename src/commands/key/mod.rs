@@ -8,7 +8,6 @@ pub(super) mod libraries;
 pub(super) mod locations;
 mod package_scope;
 pub(super) mod question;
-pub(super) mod repository;
 pub(super) mod search_path;
 pub(crate) mod streams;
 pub(super) mod texts;

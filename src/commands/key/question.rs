@@ -77,8 +77,6 @@ pub(crate) struct Question {
     pub(crate) part: Option<Part>,
     /// Set on a machine that is set up for coding agents. It is not part of any key.
     pub(crate) agents: Option<agents::Context>,
-    /// Set if it is asked on behalf of an agent's shell.
-    pub(crate) view: Option<agents::View>,
 }
 
 /// How a job of `evalmesh map` takes turns with other runs. It is not part of any answer's key.
@@ -171,7 +169,6 @@ impl Question {
             embedding,
             part: None,
             agents: None,
-            view: None,
         }))
     }
 
@@ -253,7 +250,6 @@ impl Question {
             embedding,
             part: Some(part),
             agents: None,
-            view: None,
         }
         .with_narrow_key()
     }

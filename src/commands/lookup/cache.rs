@@ -24,6 +24,7 @@ use self::conflicts::FAILED_ONCE;
 use super::download::Downloads;
 use super::failures::{self, Fingerprints};
 use super::verdict::{self, Verdict};
+use super::view::View;
 use crate::client::Host;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
@@ -98,6 +99,8 @@ pub(crate) struct Used {
 pub(crate) struct Cache<'a> {
     pub(crate) host: &'a Host,
     pub(crate) question: &'a Question,
+    /// Set if the question is asked on behalf of an agent's shell.
+    pub(super) view: Option<&'a View>,
     /// The shared key, and that of this folder.
     keys: [Digest; 2],
     /// The lists that the present lookup has not tried yet.
@@ -144,6 +147,7 @@ impl<'a> Cache<'a> {
         Self {
             host,
             question,
+            view: None,
             keys: [key, folder_key(key, &question.dirs)],
             untried: VecDeque::new(),
             lacks_lists_of_failures: false,
@@ -239,7 +243,7 @@ impl<'a> Cache<'a> {
         let (key, dirs) = (self.key(scope), &self.question.dirs);
         let new: Vec<_> = inputs.iter().filter(|it| !self.fingerprints.contains_key(it)).collect();
         for (input, fingerprint) in new.iter().zip(input::fingerprints(&new, dirs)) {
-            let own = match &self.question.view {
+            let own = match self.view {
                 Some(view) => view.fingerprint(input, self.question),
                 None => input.fingerprint_in_part(self.question),
             };

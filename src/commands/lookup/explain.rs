@@ -8,6 +8,7 @@ use serde::Deserialize;
 use super::cache::{Cache, Scope};
 use super::test_files::Notes;
 use super::verdict::{self, Verdict};
+use super::view::View;
 use crate::client::Host;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::{Input, Kind};
@@ -81,9 +82,12 @@ pub(crate) async fn is_green(
     host: &Host,
     data_dir: &Path,
     question: &Question,
+    view: &View,
 ) -> Result<bool, EvalError> {
     let history = History::open(data_dir, &question.dirs.workspace);
-    let found = find_verdict(&mut Cache::new(host, question), &history).await?;
+    let mut cache = Cache::new(host, question);
+    cache.view = Some(view);
+    let found = find_verdict(&mut cache, &history).await?;
     history.save_hashes();
     let Some(Ran { verdict, other_variables: None, .. }) = found else { return Ok(false) };
     // The other doubts only keep a pass from being shared, and a further run would not end them.

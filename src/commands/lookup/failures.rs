@@ -50,9 +50,6 @@ pub(crate) enum Environment<'a> {
 
 impl<'a> Environment<'a> {
     pub(super) fn of(question: &'a Question) -> Self {
-        if question.view.is_some() {
-            return Self::Unknown;
-        }
         if question.part.is_some() { Self::OfPart(question) } else { Self::OfProcess }
     }
 

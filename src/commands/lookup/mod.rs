@@ -9,3 +9,4 @@ pub(crate) mod nested;
 pub(super) mod test_files;
 pub(super) mod turn;
 pub(super) mod verdict;
+pub(crate) mod view;

@@ -7,8 +7,8 @@ use super::{Watcher, exists};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::GitUse;
 use crate::commands::key::input::{EXCLUSIONS, INDEX, Input, Kind};
-use crate::commands::key::repository::{self, EXCLUDE_FILE, USER_SETTINGS};
 use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::repository::{self, EXCLUDE_FILE, USER_SETTINGS};
 use crate::observe::Access;
 
 impl Watcher<'_> {

@@ -165,7 +165,8 @@ impl Cache<'_> {
             &self.host.refuted(topics).await?
         };
         let mut comparison = Comparison::new(self.host, &self.question.dirs, refuted);
-        let environment = Environment::of(self.question);
+        let environment =
+            if self.view.is_some() { Environment::Unknown } else { Environment::of(self.question) };
         let inputs = self.latest.as_ref().map_or(&[][..], |(_, inputs)| inputs);
         // This comes first, since only its reasons make all parts run.
         if has_passed

@@ -16,9 +16,9 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::Context;
-use super::shell::{TYPED_VAR, changes_variables};
 use crate::client::directory::Files;
+use crate::commands::agents::Context;
+use crate::commands::agents::shell::{TYPED_VAR, changes_variables};
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::key::question::Question;
 use crate::commands::key::search_path::SearchPath;
@@ -54,7 +54,7 @@ struct Cover {
 /// Notes the view of this process, if the hook will ask for this command.
 pub(crate) fn note<'a>(question: &Question, seen: impl Iterator<Item = (&'a Input, &'a Digest)>) {
     let Some(context @ Context { agent: Some(agent), .. }) = &question.agents else { return };
-    if !context.required().contains(&question.argv) {
+    if !context.required().is_some_and(|it| it.lines.contains(&question.argv)) {
         return;
     }
     let typed = std::env::var(TYPED_VAR).unwrap_or_default();
@@ -82,14 +82,13 @@ impl View {
     }
 
     /// Makes `question` that of the agent's shell.
-    pub(crate) fn apply_to(mut self, question: &mut Question) {
+    pub(crate) fn apply_to(&mut self, question: &mut Question) {
         self.covers.retain(|path, cover| cover.is_of_sandbox(path, self.taken_at));
         for cover in self.covers.values_mut() {
             self.own_inputs.append(&mut cover.inputs);
         }
         question.variables = self.variables.clone();
         question.search_path = SearchPath::new(self.search_path.clone()).into();
-        question.view = Some(self);
     }
 
     /// The fingerprint that the agent's shell would find. `None` if it is the same here.
