@@ -50,7 +50,7 @@ class Team:
 
     def check(self, tree: Path) -> Result:
         done = subprocess.run([*self.sandbox, "--", "bash", "-c", CHECK], cwd=tree, env=self.env,
-                              stdin=subprocess.DEVNULL, capture_output=True, text=True)
+                              stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         text = (done.stdout + done.stderr).replace(str(tree.parent), "~")
         noise = r" in \d+\.\d+s.*|evalmesh: (waiting for|no slot).*\n"
         return done.returncode, re.sub(noise, "", text)

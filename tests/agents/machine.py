@@ -47,7 +47,7 @@ class Machine(unittest.TestCase):
         """Returns the output and the messages of a program."""
         stdin = {"stdin": subprocess.DEVNULL} if text is None else {"input": text}
         done = subprocess.run(argv, cwd=cwd or self.first, env={**self.env, **env}, text=True,
-                              capture_output=True, timeout=300, **stdin)
+                              capture_output=True, timeout=300, check=False, **stdin)
         if status is not None:
             self.assertEqual(done.returncode, status, done.stdout + done.stderr)
         return done.stdout + done.stderr

@@ -16,8 +16,8 @@ import unittest
 
 sys.dont_write_bytecode = True
 
-from machine import CHECK, Machine  # noqa: E402
-from model import Model  # noqa: E402
+from machine import CHECK, Machine
+from model import Model
 
 REMINDER = "evalmesh knows of no pass"
 NOBODY = 65534
@@ -114,8 +114,9 @@ class OpenCode(Scenario, Machine):
         options = {"baseURL": f"{self.model.url}/v1", "apiKey": "made-up"}
         provider = {"npm": "@ai-sdk/openai-compatible", "options": options, "models": {"m": {}}}
         settings = json.dumps({"model": "x/m", "provider": {"x": provider}})
+        self.write({".config/opencode/opencode.json": settings}, self.home)
         # It tries to install a package for plugins.
-        self.write({".config/opencode/opencode.json": settings, ".npmrc": "offline=true"}, self.home)
+        self.write({".npmrc": "offline=true"}, self.home)
         self.url = None
 
     def start(self, cwd):

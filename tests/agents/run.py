@@ -15,7 +15,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
-from machine import CHECK, Machine  # noqa: E402
+from machine import CHECK, Machine
 
 SANDBOX = Path(__file__).resolve().with_name("sandbox.py")
 # A check that fails while an ignored file exists, and one that waits until its input ends.
@@ -192,7 +192,8 @@ class Queue(Agent):
 class Hook(Agent):
     def test_it_reminds_once_until_the_check_has_passed_on_these_files(self):
         self.set_up("--require", CHECK)
-        for self.sandbox in [self.sandbox, []]:
+        for sandbox in [self.sandbox, []]:
+            self.sandbox = sandbox
             self.write({"value": f"good {len(self.sandbox)}"})
             self.assertIn(CHECK, json.loads(self.hook())["reason"])
             self.assertEqual(self.hook(is_repeated=True), "")

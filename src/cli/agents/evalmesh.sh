@@ -23,7 +23,9 @@ then
     "evalmesh "*)
         [ -n "${EVALMESH_DATA-}" ] || export EVALMESH_DATA=@DATA@
         export EVALMESH_AGENT="${EVALMESH_AGENT:-agent}"
-        [ "${PATH%%:*}" = "$evalmesh_shims" ] && [ -n "${EVALMESH_TYPED-}" ] || evalmesh_add_shims
+        if [ "${PATH%%:*}" != "$evalmesh_shims" ] || [ -z "${EVALMESH_TYPED-}" ]; then
+            evalmesh_add_shims
+        fi
 
         # Activating a virtual environment puts that first. Shell functions would get around it,
         # but after `python server.py &`, `$!` would then be a subshell.

@@ -28,7 +28,7 @@ from .ways import Ways
 from .writers import Writers
 
 __all__ = [
-    "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Moments", "Neighbors",
-    "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Sources", "Target", "Times",
-    "Variables", "WarmBuilds", "Ways", "Writers", "Kept",
+    "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Kept", "Moments",
+    "Neighbors", "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Sources",
+    "Target", "Times", "Variables", "WarmBuilds", "Ways", "Writers",
 ]
