@@ -104,7 +104,7 @@ enum Command {
     /// Looks at signed records of earlier runs, and runs nothing.
     #[cfg(unix)]
     Ran(command::ran::Args),
-    /// Write an `evalmesh.toml`, so that a team can share answers, or set up coding agents.
+    /// Write an `evalmesh.toml` for a team, or set up coding agents.
     ///
     /// The file lists the environment variables that commands get. Other variables are withheld,
     /// so they cannot cause a miss.

@@ -13,7 +13,9 @@ use super::agents::Context;
 use super::agents::queue::{self, Admission};
 use super::lookup::cache::{Cache, ListId};
 use super::lookup::download::Downloads;
+use super::lookup::explain::has_verdict;
 use super::lookup::turn::{self, Asked, Turn};
+use super::lookup::view;
 use super::record::answer::{Manifest, ReplayError};
 use super::workspace::history::{History, Warmth};
 use super::{Outcome, Provenance, RunError, Tally, Unreplayable, now, shell_status};
@@ -173,6 +175,11 @@ async fn replay(
         let (Some(manifest), Status::Exit(code)) = (Manifest::of(&reply), reply.status) else {
             continue;
         };
+        // Otherwise the agent would be reminded to run it however often it does.
+        if view::is_required(cache.question) && !Box::pin(has_verdict(cache, history)).await? {
+            debug!(%id, "not replayed, since its verdict is lost");
+            break;
+        }
         let plan = match manifest.plan(cache.question, history) {
             Ok(plan) => plan,
             Err(reason) => {

@@ -216,6 +216,14 @@ class Hook(Agent):
         self.write({"test_more.py": ""})
         self.assertIn(CHECK, self.hook())
 
+    def test_a_run_satisfies_it_even_if_only_the_verdict_was_lost(self):
+        self.set_up("--require", CHECK)
+        self.agent(CHECK)
+        self.sh("grep -l command-verdict v1/entries/* | xargs rm", cwd=self.cache)
+        self.assertIn(CHECK, self.hook())
+        self.agent(CHECK)
+        self.assertEqual(self.hook(), "")
+
     def test_a_failure_in_another_worktree_counts(self):
         self.set_up("--require", "./flaky")
         self.agent("evalmesh run ./flaky")
@@ -280,6 +288,13 @@ class Setup(Agent):
         self.agent("command -v pipenv", status=1)
         line = ". .venv/bin/activate && timeout 100 python -m unittest"
         self.assertEqual(self.agent(line), self.agent(line))
+
+    def test_the_shell_behaves_as_without_the_set_up(self):
+        self.set_up()
+        self.write({"flaky": "#!/bin/bash\necho $_"})
+        for line in ["env | grep -c DATABASE; true", "./flaky", "true a; echo $_", "bash -x flaky",
+                     "env -i PATH=$PATH python3 -c 'import sys; print(sys.executable)'"]:
+            self.assertEqual(self.agent(line), self.call(self.argv(line)))
 
     def test_a_job_in_the_background_is_the_tool_itself(self):
         self.set_up()

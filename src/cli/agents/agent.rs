@@ -81,6 +81,9 @@ impl Agent {
         if self == Self::Codex && setup.has_hook {
             notes.push("it runs the hook once you have trusted that under /hooks".to_owned());
         }
+        if self == Self::Opencode {
+            notes.push("with a plugin, it starts slowly while npm is out of reach".to_owned());
+        }
         notes
     }
 

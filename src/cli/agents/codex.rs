@@ -19,7 +19,6 @@ const STOP: &str = "Stop";
 /// Where the sandbox denies `getpeername`, a bash of the first level takes itself for a remote
 /// shell, and does not read `BASH_ENV`.
 const SHELL_LEVEL: (&str, &str) = ("SHLVL", "2");
-const LINE_FOR_ZSH: &str = r#"[ -z "$EVALMESH_AGENT" ] || [ ! -r "$BASH_ENV" ] || . "$BASH_ENV""#;
 
 /// `inherited` has the user's settings if these are a project's. They lie in `user_dir`.
 pub(super) fn edit(
@@ -67,10 +66,7 @@ pub(super) fn obstacle(files: [String; 2]) -> Option<String> {
     }) {
         return Some(format!("`include_only` has to list {}", needed.join(", ")));
     }
-    let is_zsh = std::env::var_os("SHELL").is_some_and(|it| Path::new(&it).ends_with("zsh"));
-    let profile = std::fs::read_to_string(std::env::home_dir()?.join(".zshenv"));
-    (is_zsh && !profile.is_ok_and(|it| it.contains(AGENT_VAR)))
-        .then(|| format!("zsh finds the shims only with this line in ~/.zshenv: {LINE_FOR_ZSH}"))
+    None
 }
 
 /// Whether the user's settings let Codex read those of a project in one of these directories.

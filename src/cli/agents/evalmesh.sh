@@ -1,7 +1,7 @@
 # shellcheck shell=sh disable=SC3028,SC3045,SC3047
 # Puts the shims of evalmesh on the PATH of a coding agent's shell. `evalmesh init --agents` writes
 # this file, and fills in the words between the at signs.
-{ evalmesh_options=$-; set +x; } 2>/dev/null
+{ evalmesh_last=${_-} evalmesh_options=$-; set +x; } 2>/dev/null
 evalmesh_shims=@SHIMS@
 
 # A shim would make a missing tool seem installed. So those that the set-up has not found have
@@ -39,11 +39,19 @@ then
         *__CODEX_SNAPSHOT_*) evalmesh_typed= ;;
         *"&& eval "*) [ -z "${CLAUDECODE-}" ] || evalmesh_typed=${evalmesh_typed#*"&& eval "} ;;
         esac
-        evalmesh_typed="${EVALMESH_TYPED-};$evalmesh_typed"
-        # A text that is too long for a variable counts as one that changes some.
-        [ "${#evalmesh_typed}" -lt 16000 ] || evalmesh_typed="unset any"
-        export EVALMESH_TYPED="$evalmesh_typed"
+        export EVALMESH_TYPED="${EVALMESH_TYPED:-0a}"
+        case $evalmesh_typed in
+        *=* | *env* | *set* | *export*)
+            # A text that is too long for a variable counts as one that changes some.
+            [ $((${#EVALMESH_TYPED} + ${#evalmesh_typed})) -lt 8000 ] || evalmesh_typed="unset any"
+            # In hexadecimal, or `env | grep NAME` would find itself.
+            EVALMESH_TYPED=$EVALMESH_TYPED$(
+                printf '%s;' "$evalmesh_typed" | command -p od -An -vtx1 | command -p tr -d '\n' || true
+            )
+            ;;
+        esac
         ;;
     esac
 fi
-case $evalmesh_options in *x*) set -x ;; esac
+# By `$_` a script tells whether it is sourced.
+{ case $evalmesh_options in *x*) set -x ;; esac; : "$evalmesh_last"; } 2>/dev/null

@@ -235,7 +235,7 @@ impl Scope {
     }
 
     fn name(&self) -> &str {
-        self.repository.as_ref().map_or(Settings::USER, |it| &it.name)
+        self.repository.as_ref().map_or(Settings::USER, |it| &it.id)
     }
 
     fn setup(&self, data_dir: &Path, settings: &Settings) -> Result<Setup, Failure> {

@@ -10,10 +10,11 @@ use super::agent::Agent;
 use super::setup::Setup;
 use super::{Scope, codex};
 use crate::commands::Project;
-use crate::commands::agents::{AgentsDir, SCRIPT};
+use crate::commands::agents::{AGENT_VAR, AgentsDir, SCRIPT};
 use crate::node::activity::Problem;
 
 const SET_UP: &str = "run `evalmesh init --agents`";
+const LINE_FOR_ZSH: &str = r#"[ -z "$EVALMESH_AGENT" ] || [ ! -r "$BASH_ENV" ] || . "$BASH_ENV""#;
 
 /// For each agent that is installed or set up, whether its checks are cached in this directory.
 pub(in crate::cli) fn check(data_dir: &Path) -> Vec<(&'static str, Result<String, Problem>)> {
@@ -102,7 +103,22 @@ pub(super) fn obstacle(agent: Agent, workspace: &Path) -> Option<String> {
         return Some("commands cannot be observed here".to_owned());
     }
     let files = [workspace.join(agent.project_file()), agent.user_file()];
-    if agent == Agent::Codex { codex::obstacle(files.map(|it| text_of(&it))) } else { None }
+    match agent {
+        Agent::Claude => None,
+        Agent::Codex => codex::obstacle(files.map(|it| text_of(&it))).or_else(obstacle_of_shell),
+        Agent::Opencode => obstacle_of_shell(),
+    }
+}
+
+/// Why a shell would not read the script that `BASH_ENV` is to name.
+fn obstacle_of_shell() -> Option<String> {
+    if std::env::var("BASH_ENV").is_ok_and(|it| !it.is_empty() && !it.ends_with(SCRIPT)) {
+        return Some("it needs BASH_ENV, which you use for another script".to_owned());
+    }
+    let is_zsh = std::env::var_os("SHELL").is_some_and(|it| Path::new(&it).ends_with("zsh"));
+    let profile = std::fs::read_to_string(std::env::home_dir()?.join(".zshenv"));
+    (is_zsh && !profile.is_ok_and(|it| it.contains(AGENT_VAR)))
+        .then(|| format!("zsh finds the shims only with this line in ~/.zshenv: {LINE_FOR_ZSH}"))
 }
 
 fn puts_shims_first(setup: &Setup) -> bool {

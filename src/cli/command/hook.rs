@@ -74,7 +74,8 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     if !open.is_empty() {
         let reason = format!(
             "evalmesh knows of no pass of these checks on the files as they are now. Run them in \
-             {}, exactly as written, and fix or report what fails:\n{}",
+             {}, exactly as written, and fix or report what fails:\n{}\n\
+             If one has just passed, put `evalmesh run -v` before it: it has missed the cache.",
             root.display(),
             open.join("\n")
         );

@@ -85,8 +85,9 @@ pub(in crate::cli) fn exec(
     crate::node::bucket_calls::withhold_key(&mut command);
     // An agent has shims for interpreters, which look for themselves on the `PATH`, and for tools
     // whose version managers would lead back to the shim.
-    if std::env::var_os(agents::AGENT_VAR).is_some() && std::env::var_os(NESTED_RUN_VAR).is_none() {
-        command.envs(path.map(|_| ("PATH", without_shims())));
+    if std::env::var_os(NESTED_RUN_VAR).is_none() && path.as_deref().is_some_and(agents::has_shims)
+    {
+        command.env("PATH", without_shims());
         for (name, _) in std::env::vars_os().filter(|(name, it)| agents::is_for_shell(name, it)) {
             command.env_remove(name);
         }

@@ -15,7 +15,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::shell::{AGENT_VAR, SCRIPT, is_for_shell};
+pub(crate) use self::shell::{AGENT_VAR, SCRIPT, has_shims, is_for_shell};
 use super::repository;
 use crate::client::directory::{Counts, Directory, Files};
 use crate::id::Digest;
@@ -38,7 +38,7 @@ pub(crate) struct Settings {
     pub(crate) max_wait: Duration,
     /// In bytes, for each repository.
     pub(crate) cache_size: u64,
-    /// By [`Repository::name`] or [`Self::USER`].
+    /// By [`Repository::id`] or [`Self::USER`].
     pub(crate) required: BTreeMap<String, Required>,
 }
 
@@ -53,6 +53,8 @@ pub(crate) struct Required {
 /// A git repository with all its worktrees, or else a single project.
 #[derive(Debug, Clone)]
 pub(crate) struct Repository {
+    /// Unlike the name, this differs for a submodule.
+    pub(crate) id: String,
     /// The name of its cache.
     pub(crate) name: String,
     /// The directory in which git keeps what the worktrees share.
@@ -167,7 +169,7 @@ impl Repository {
         let title = root.file_name().unwrap_or_default().to_string_lossy();
         let title: String = title.chars().filter(char::is_ascii_alphanumeric).take(32).collect();
         let hash = Digest::of(root.as_os_str().as_encoded_bytes()).fingerprint();
-        Self { name: format!("{title}-{hash:016x}"), git_dir }
+        Self { id: path.display().to_string(), name: format!("{title}-{hash:016x}"), git_dir }
     }
 }
 
@@ -196,7 +198,7 @@ impl Context {
 
     pub(crate) fn required(&self) -> Option<&Required> {
         let all = &self.settings.required;
-        all.get(&self.repository.name).or(all.get(Settings::USER))
+        all.get(&self.repository.id).or(all.get(Settings::USER))
     }
 
     /// Where this process may write. One outside never writes where a sandbox can.

@@ -9,8 +9,8 @@ use std::sync::LazyLock;
 pub(crate) const AGENT_VAR: &str = "EVALMESH_AGENT";
 /// The file in the agents' directory that their shells read.
 pub(crate) const SCRIPT: &str = "evalmesh.sh";
-/// The text that the agent has given to its shell.
-pub(crate) const TYPED_VAR: &str = "EVALMESH_TYPED";
+/// The text that the agent has given to its shell, as `od -tx1` prints it.
+const TYPED_VAR: &str = "EVALMESH_TYPED";
 
 /// What Claude Code's sandbox sets anew for each of its starts, or for each checkout.
 #[derive(Default)]
@@ -57,6 +57,17 @@ pub(crate) fn without_credentials(value: &OsString) -> OsString {
         }
         _ => value.clone(),
     }
+}
+
+/// What the agent has typed, as far as that may concern variables.
+pub(crate) fn typed() -> String {
+    let numbers = env::var(TYPED_VAR).unwrap_or_default();
+    numbers.split_whitespace().flat_map(|it| u8::from_str_radix(it, 16)).map(char::from).collect()
+}
+
+/// Whether the `PATH` has the shims of agents. It may be all that `env -i` has left.
+pub(crate) fn has_shims(path: &OsStr) -> bool {
+    env::split_paths(path).any(|dir| dir.with_file_name(SCRIPT).exists())
 }
 
 /// Whether a text for a shell changes the variables of its commands.

@@ -99,6 +99,15 @@ pub(crate) async fn is_green(
         && verdict.kept_build(question, &history).is_none())
 }
 
+/// Whether the hook would find how the command has ended. A verdict can be lost before its answer.
+pub(in crate::commands) async fn has_verdict(
+    cache: &Cache<'_>,
+    history: &History,
+) -> Result<bool, EvalError> {
+    let found = find_verdict(&mut Cache::new(cache.host, cache.question), history).await?;
+    Ok(found.is_some_and(|ran| ran.other_variables.is_none()))
+}
+
 /// Says whether `evalmesh run` would replay the command, by the same lookup, and if not, why.
 pub(crate) async fn explain(
     host: &Host,

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::directory::Files;
 use crate::commands::agents::Context;
-use crate::commands::agents::shell::{TYPED_VAR, changes_variables};
+use crate::commands::agents::shell::{changes_variables, typed};
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::key::question::Question;
 use crate::commands::key::search_path::SearchPath;
@@ -51,14 +51,17 @@ struct Cover {
     inputs: Inputs,
 }
 
-/// Notes the view of this process, if the hook will ask for this command.
+/// Whether the hook will ask for this command.
+pub(crate) fn is_required(question: &Question) -> bool {
+    let required = question.agent().and(question.agents.as_ref()).and_then(Context::required);
+    required.is_some_and(|it| it.lines.contains(&question.argv))
+}
+
+/// Notes the view of this process, if the command is required.
 pub(crate) fn note<'a>(question: &Question, seen: impl Iterator<Item = (&'a Input, &'a Digest)>) {
     let Some(context @ Context { agent: Some(agent), .. }) = &question.agents else { return };
-    if !context.required().is_some_and(|it| it.lines.contains(&question.argv)) {
-        return;
-    }
-    let typed = std::env::var(TYPED_VAR).unwrap_or_default();
-    if changes_variables(&typed, |name| name != "PATH" && question.variable(name).is_some()) {
+    let is_exported = |name: &str| name != "PATH" && question.variable(name).is_some();
+    if !is_required(question) || changes_variables(&typed(), is_exported) {
         return;
     }
     let save = || {

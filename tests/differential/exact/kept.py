@@ -66,7 +66,7 @@ class Kept(Case):
 
     @needs("make")
     def test_a_half_removed_build_is_not_green(self):
-        recipe = "config: stamp\nstamp:\n\techo good > config; ln -sfn gates link; echo > $@\n"
+        recipe = "config: stamp\nstamp:\n\techo good > config; ln -sf nowhere link; echo > $@\n"
         self.checkout({"Makefile": CHECKS_CONFIG + recipe})
         self.passes("make test")
         for name in ["config", "link"]:
