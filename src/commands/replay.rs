@@ -175,11 +175,6 @@ async fn replay(
         let (Some(manifest), Status::Exit(code)) = (Manifest::of(&reply), reply.status) else {
             continue;
         };
-        // Otherwise the agent would be reminded to run it however often it does.
-        if view::is_required(cache.question) && !Box::pin(has_verdict(cache, history)).await? {
-            debug!(%id, "not replayed, since its verdict is lost");
-            break;
-        }
         let plan = match manifest.plan(cache.question, history) {
             Ok(plan) => plan,
             Err(reason) => {
@@ -188,6 +183,13 @@ async fn replay(
                 continue;
             }
         };
+        // Otherwise the agent would be reminded to run it however often it does.
+        if view::is_required(cache.question)
+            && !Box::pin(has_verdict(cache, history, plan.is_done())).await?
+        {
+            debug!(%id, "not replayed, since its verdict is lost");
+            break;
+        }
         let status = match manifest.replay(&reply, &plan, cache.question, history) {
             Ok(()) => ExitStatus::from_raw((code & 0xff) << 8),
             // Whoever reads the output has closed the pipe, which would have ended the command.

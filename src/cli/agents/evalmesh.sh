@@ -46,7 +46,8 @@ then
             [ $((${#EVALMESH_TYPED} + ${#evalmesh_typed})) -lt 8000 ] || evalmesh_typed="unset any"
             # In hexadecimal, or `env | grep NAME` would find itself.
             EVALMESH_TYPED=$EVALMESH_TYPED$(
-                printf '%s;' "$evalmesh_typed" | command -p od -An -vtx1 | command -p tr -d '\n' || true
+                printf '%s;' "$evalmesh_typed" | command -p od -An -vtx1 |
+                    command -p tr -d '\n' || true
             )
             ;;
         esac

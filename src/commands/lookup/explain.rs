@@ -100,12 +100,17 @@ pub(crate) async fn is_green(
 }
 
 /// Whether the hook would find how the command has ended. A verdict can be lost before its answer.
+/// If the answer `is_restored` already, the verdict must also be of these files.
 pub(in crate::commands) async fn has_verdict(
     cache: &Cache<'_>,
     history: &History,
+    is_restored: bool,
 ) -> Result<bool, EvalError> {
     let found = find_verdict(&mut Cache::new(cache.host, cache.question), history).await?;
-    Ok(found.is_some_and(|ran| ran.other_variables.is_none()))
+    Ok(found.is_some_and(|ran| {
+        ran.other_variables.is_none()
+            && !(is_restored && ran.verdict.kept_build(cache.question, history).is_some())
+    }))
 }
 
 /// Says whether `evalmesh run` would replay the command, by the same lookup, and if not, why.

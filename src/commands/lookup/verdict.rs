@@ -64,9 +64,10 @@ impl Verdict {
     /// A file that is gone while others remain. Nothing tells whether its job would run again.
     pub(crate) fn lost_product(&self, question: &Question) -> Option<Unreplayable> {
         let exists = |target: &Target| question.dirs.path(&target.name).symlink_metadata().is_ok();
-        let lost = self.targets.iter().find(|it| !exists(it))?;
+        let mut made = self.targets.iter().filter(|it| !input::is_absent(it.built));
+        let lost = made.clone().find(|it| !exists(it))?;
         let name = String::from_utf8_lossy(&lost.name).into_owned();
-        self.targets.iter().any(exists).then(|| Unreplayable::Changed(name.into()))
+        made.any(exists).then(|| Unreplayable::Changed(name.into()))
     }
 
     /// A target that is not as this run has built it, and that the build tool may keep.

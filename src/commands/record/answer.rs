@@ -341,6 +341,9 @@ impl Manifest {
         let profiles = question.project.profiles();
         let plan =
             Plan::new(&self.changes, &question.dirs, origins, profiles, question.is_compiler())?;
+        if !self.skipping.targets.is_empty() {
+            plan.check_remains()?;
+        }
         plan.check_updates(&self.tools.updates, &question.dirs)?;
         Ok(plan)
     }

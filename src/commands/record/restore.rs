@@ -49,6 +49,8 @@ pub(crate) struct Plan<'a> {
     is_compiled: bool,
     /// Whether a path is replaced only because it is as the command found it.
     replaces_found: bool,
+    /// A file that is there, although the command did not find it.
+    built_before: Option<&'a Change>,
 }
 
 /// A plan whose files are written, under temporary names.
@@ -76,6 +78,7 @@ impl<'a> Plan<'a> {
             untouched: Vec::new(),
             is_compiled,
             replaces_found: false,
+            built_before: None,
         };
         for change in changes {
             let Some(path) = path_in(workspace, &change.name) else {
@@ -87,6 +90,9 @@ impl<'a> Plan<'a> {
             // A lock file is generated too, but holds a choice of versions that must be preserved.
             let is_lock_file = path.file_name().is_some_and(|name| profiles.is_lock_file(name));
             let is_rewritten = matches!(change.entry, Entry::File(_)) && !is_lock_file;
+            if is_rewritten && is_absent(change.before) && !is_absent(current) {
+                plan.built_before = Some(change);
+            }
             if has_links_or_attributes(&path) || is_rewritten && is_read_only(&path) {
                 return Err(Unreplayable::Special(name_of(change)));
             }
@@ -147,6 +153,15 @@ impl<'a> Plan<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a build was undone only in part, as by `git checkout`. A target that remains may
+    /// keep its job from changing the other files again.
+    pub(crate) fn check_remains(&self) -> Result<(), Unreplayable> {
+        match self.built_before {
+            Some(change) if self.replaces_found => Err(Unreplayable::Kept(name_of(change))),
+            _ => Ok(()),
+        }
     }
 
     /// Adds a change of a path whose content may be replaced.

@@ -24,7 +24,9 @@ impl<'a> Watcher<'a> {
         if self.compilers.has_unknown() && self.precompiled.read.insert(path.to_owned()) {
             let is_of_clang = is_precompiled(path);
             self.precompiled.is_used |= is_of_clang;
-            if is_of_clang || path.extension().is_some_and(|it| it == "gch") {
+            if is_of_clang
+                || path.ancestors().take(2).any(|it| it.extension() == Some("gch".as_ref()))
+            {
                 self.search_sources(rule, path);
             }
         }

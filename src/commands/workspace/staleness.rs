@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use super::origins::{Origin, Origins};
-use crate::commands::config::profile::Profiles;
+use crate::commands::config::profile::{Profiles, Targets};
 use crate::commands::key::input;
 use crate::memo::state::BaseDirs;
 
@@ -29,7 +29,9 @@ impl<'a> Staleness<'a> {
         let Some(recipe) = self.origins.recipes.recipes.get(recipe as usize) else { return false };
         let tools = profiles.iter().filter(|profile| profile.name() == recipe.tool);
         let mut builds = tools.filter_map(|profile| profile.build.as_ref());
-        builds.any(|build| !build.tracks_commands) && !self.is_outdated(path)
+        // cargo does not notice that a run with other features has replaced a file.
+        builds.any(|build| !build.tracks_commands || build.targets == Targets::Caches)
+            && !self.is_outdated(path)
     }
 
     /// Whether a prerequisite of a built file is edited, or is outdated itself. `make` ignores a

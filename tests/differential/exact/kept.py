@@ -82,3 +82,12 @@ class Kept(Case):
         for _ in range(3):
             self.assertFalse(self.passes("make").is_replayed)
             self.prepare("rm a.o")
+
+    @needs("make")
+    def test_a_file_that_was_reset_behind_its_stamp_stays(self):
+        makefile = "test: stamp\n\tgrep good config\nstamp:\n\techo good > config; echo > $@\n"
+        self.checkout({"Makefile": makefile, "config": "bad"})
+        self.passes("make test")
+        self.write({"config": "bad"})
+        self.assertFalse(self.is_green())
+        self.assert_fails_as_bare("make test")

@@ -26,7 +26,7 @@ pub(crate) struct Skipping {
     pub(crate) repeats_from: Option<SystemTime>,
 }
 
-/// A file that a build has left.
+/// A path that a build has written or removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Target {
     /// Its portable name.
@@ -104,47 +104,36 @@ impl Watcher<'_> {
         }
     }
 
-    /// The written files that a second run may use as it finds them.
+    /// The changed paths that a second run may use as it finds them.
     fn targets(&self, changes: &[Changed], written: &[PathBuf]) -> Vec<Target> {
         let units = &self.processes.units;
         if units.iter().all(|unit| unit.tool.is_none()) {
             return Vec::new();
         }
-        // A test writes its files anew in each run.
-        let jobs = units.iter().filter(|unit| unit.tool.is_none() && !unit.is_test);
-        let used: HashSet<_> = jobs
-            .flat_map(|job| &job.uses)
-            .filter_map(|it| if let Use::Path(path) = it { Some(&**path) } else { None })
-            .collect();
         let mut paths = BTreeSet::new();
         for Changed { path, .. } in changes {
-            if !(path.is_file() || path.is_symlink()) || self.rules.is_lock_file(path) {
-                continue;
-            }
-            let is_target = self.timed.contains(path) && !self.is_log_of_tool(path);
-            if is_target || path.is_symlink() || used.contains(path.as_path()) {
+            let writers = || self.writers.get(path).into_iter().flatten().map(|it| &units[*it]);
+            // A test writes its files anew in each run, and ninja itself writes only logs.
+            let is_rewritten = writers().next().is_some()
+                && writers().all(|unit| {
+                    unit.is_test || unit.tool.as_ref().is_some_and(|it| it.build.tracks_commands)
+                });
+            if !is_rewritten && !self.rules.is_lock_file(path) && !self.rules.is_bookkeeping(path) {
                 paths.insert(path);
                 // While that exists, cargo may skip the script.
-                let writers = self.writers.get(path).into_iter().flatten();
-                paths.extend(writers.filter_map(|unit| units[*unit].script_folder.as_ref()));
+                paths.extend(writers().filter_map(|unit| unit.script_folder.as_ref()));
             }
         }
-        let is_vouched_for = self.vouched_for(written);
-        let has_stamp = paths.iter().any(|path| self.timed.contains(*path));
-        paths.extend(self.executed.iter().filter(|it| has_stamp && is_vouched_for(it)));
+        if paths.iter().any(|path| self.timed.contains(*path)) {
+            let is_vouched_for = self.vouched_for(written);
+            let left = self.cache_files.iter().chain(written);
+            paths.extend(left.filter(|path| is_vouched_for(path) && path.is_file()));
+        }
         let target = |path: &PathBuf| Target {
             name: self.question.dirs.portable_name(path),
             built: input::of_state(path),
         };
         paths.into_iter().map(target).collect()
-    }
-
-    /// A tool that tracks its commands writes no targets itself, unlike make with `$(file)`.
-    fn is_log_of_tool(&self, path: &Path) -> bool {
-        let mut writers = self.writers.get(path).into_iter().flatten();
-        writers.all(|unit| {
-            self.processes.units[*unit].tool.as_ref().is_some_and(|it| it.build.tracks_commands)
-        })
     }
 }
 
