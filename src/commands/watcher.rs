@@ -502,7 +502,13 @@ impl<'a> Watcher<'a> {
             );
         }
         // The `PATH` was searched on the command's behalf.
-        question.path_misses.iter().for_each(|path| self.on_access(path, Access::Stat));
+        for path in &question.path_misses {
+            self.on_access(path, Access::Stat);
+            // That may have been before a long wait for its turn.
+            if super::is_program(path) {
+                self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.clone()));
+            }
+        }
         self.on_access(&question.program, Access::Execute);
     }
 

@@ -171,6 +171,17 @@ class Queue(Agent):
         holder.kill()
         self.assertEqual([waiter.stdout.read() for waiter in waiters], ["good", "good"])
 
+    def test_a_program_that_is_installed_during_the_wait_gets_no_pass(self):
+        holder = self.hold()
+        self.sh("mkdir new old && cp /bin/true old/tox", cwd=self.home)
+        self.env["PATH"] = f"{self.home}/new:{self.home}/old:{self.env['PATH']}"
+        waiter = self.start("tox")
+        self.assertIn("waiting", waiter.stdout.readline())
+        self.sh("cp /bin/false new/tox", cwd=self.home)
+        holder.kill()
+        waiter.communicate()
+        self.agent("tox 2>&1", status=1)
+
     def test_the_wait_has_a_bound(self):
         self.hold("--max-wait", "500ms")
         self.assertIn("running anyway", self.agent("evalmesh run ./flaky"))

@@ -63,6 +63,9 @@ impl Agent {
             Self::Claude => claude::edit(old, new),
             Self::Codex => {
                 let of_user = Some(self.user_file()).filter(|file| file != path);
+                if of_user.is_some() && new.is_some() && !old.contains(codex::ROOTS) {
+                    codex::check_profiles(&self.user_dir())?;
+                }
                 let inherited = of_user.and_then(|file| std::fs::read_to_string(file).ok());
                 codex::edit(old, new, &inherited.unwrap_or_default(), &self.user_dir())
             }

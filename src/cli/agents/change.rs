@@ -63,7 +63,11 @@ pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
 fn put(path: &Path, text: &str) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     if text.is_empty() && !path.is_symlink() {
-        fs::remove_file(path)?;
+        match fs::remove_file(path) {
+            // Worktrees may share it through a symlink.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
         // As far as they are empty: the agent's own directory, and its `plugins`.
         if fs::remove_dir(dir).is_ok() && dir.ends_with(".opencode/plugins") {
             let _ = fs::remove_dir(dir.with_file_name(""));

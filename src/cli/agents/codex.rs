@@ -13,7 +13,7 @@ use crate::commands::agents::{AGENT_VAR, SCRIPT};
 const VARIABLES: [&str; 2] = ["shell_environment_policy", "set"];
 const SANDBOX: [&str; 1] = ["sandbox_workspace_write"];
 const HOOKS: [&str; 1] = ["hooks"];
-const ROOTS: &str = "writable_roots";
+pub(super) const ROOTS: &str = "writable_roots";
 const COPY_MARK: &str = "# evalmesh has copied this one from your settings";
 const STOP: &str = "Stop";
 /// Where the sandbox denies `getpeername`, a bash of the first level takes itself for a remote
@@ -36,8 +36,17 @@ pub(super) fn edit(
         format!("line {line}: {}", error.message())
     })?;
     remove(&mut settings);
+    // Codex remembers by its position that a hook is trusted, so none may move.
+    let hook = new.filter(|setup| setup.has_hook).map(|setup| setup.hook("codex"));
+    let is_in_place = hook.as_ref().is_some_and(|it| old.contains(&Value::from(it).to_string()));
+    if !is_in_place {
+        remove_hook(&mut settings);
+    }
     if let Some(setup) = new {
         add(&mut settings, setup, &inherited.parse().unwrap_or_default(), user_dir)?;
+    }
+    if let Some(command) = hook.filter(|_| !is_in_place) {
+        add_hook(&mut settings, &command)?;
     }
     for path in [&VARIABLES[..], &SANDBOX, &HOOKS] {
         prune(settings.as_table_mut(), path);
@@ -59,6 +68,10 @@ pub(super) fn obstacle(files: [String; 2]) -> Option<String> {
     if setting(&[], "sandbox_mode").and_then(Item::as_str) == Some("read-only") {
         return Some("nothing is cached while `sandbox_mode` is `read-only`".to_owned());
     }
+    let roots = setting(&SANDBOX, ROOTS).and_then(Item::as_array);
+    if roots.is_some_and(|roots| !roots.iter().filter_map(Value::as_str).any(is_grant)) {
+        return Some(format!("this project's `{ROOTS}` hide the grant; set it up without --user"));
+    }
     let passed = setting(&VARIABLES[..1], "include_only").and_then(Item::as_array);
     let needed = ["BASH_ENV", AGENT_VAR, SHELL_LEVEL.0];
     if passed.is_some_and(|it| {
@@ -67,6 +80,19 @@ pub(super) fn obstacle(files: [String; 2]) -> Option<String> {
         return Some(format!("`include_only` has to list {}", needed.join(", ")));
     }
     None
+}
+
+/// Fails if a list of roots for the project would override that of one of the user's profiles.
+pub(super) fn check_profiles(user_dir: &Path) -> Result<(), String> {
+    for file in std::fs::read_dir(user_dir).into_iter().flatten().flatten() {
+        let name = file.file_name().display().to_string();
+        if name.ends_with(".config.toml")
+            && std::fs::read_to_string(file.path()).is_ok_and(|text| text.contains(ROOTS))
+        {
+            return Err(format!("it would override the `{ROOTS}` of {name}; use --user"));
+        }
+    }
+    Ok(())
 }
 
 /// Whether the user's settings let Codex read those of a project in one of these directories.
@@ -111,21 +137,22 @@ fn add(
     }
     // At the end it would come between the last root and a comment on that.
     roots.insert_formatted(0, Value::from(&setup.grant).decorated("", ""));
+    Ok(())
+}
 
-    if setup.has_hook {
-        let hook = InlineTable::from_iter([
-            ("type", Value::from("command")),
-            ("command", setup.hook("codex").into()),
-            ("timeout", i64::from(HOOK_TIMEOUT).into()),
-        ]);
-        let group = InlineTable::from_iter([("hooks", Array::from_iter([hook]))]);
-        let is_inline = settings.get(HOOKS[0]).is_some_and(Item::is_inline_table);
-        let empty = if is_inline { Array::new().into() } else { ArrayOfTables::new().into() };
-        match create(settings, &HOOKS)?.entry(STOP).or_insert(empty) {
-            Item::ArrayOfTables(groups) => groups.push(group.into_table()),
-            Item::Value(Value::Array(groups)) => groups.push(group),
-            _ => return Err(format!("`{STOP}` is no list")),
-        }
+fn add_hook(settings: &mut DocumentMut, command: &str) -> Result<(), String> {
+    let hook = InlineTable::from_iter([
+        ("type", Value::from("command")),
+        ("command", command.into()),
+        ("timeout", i64::from(HOOK_TIMEOUT).into()),
+    ]);
+    let group = InlineTable::from_iter([("hooks", Array::from_iter([hook]))]);
+    let is_inline = settings.get(HOOKS[0]).is_some_and(Item::is_inline_table);
+    let empty = if is_inline { Array::new().into() } else { ArrayOfTables::new().into() };
+    match create(settings, &HOOKS)?.entry(STOP).or_insert(empty) {
+        Item::ArrayOfTables(groups) => groups.push(group.into_table()),
+        Item::Value(Value::Array(groups)) => groups.push(group),
+        _ => return Err(format!("`{STOP}` is no list")),
     }
     Ok(())
 }
@@ -152,22 +179,33 @@ fn remove(settings: &mut DocumentMut) {
             sandbox.remove(ROOTS);
         }
     }
-    let remove_hook = |group: &mut dyn TableLike| {
-        let Some(hooks) = group.get_mut("hooks").and_then(Item::as_array_mut) else { return };
+}
+
+/// Its group stays, empty, unless it is the last one.
+fn remove_hook(settings: &mut DocumentMut) {
+    let empty = |group: &mut dyn TableLike| {
+        let Some(hooks) = group.get_mut("hooks").and_then(Item::as_array_mut) else { return false };
         let before = hooks.len();
         hooks.retain(|hook| !hook.to_string().contains(MARK));
-        if before > 0 && hooks.is_empty() {
-            group.clear();
-        }
+        before > 0 && hooks.is_empty()
     };
+    let mut is_last_emptied = false;
     match table(settings, &HOOKS).and_then(|hooks| hooks.get_mut(STOP)) {
         Some(Item::ArrayOfTables(groups)) => {
-            groups.iter_mut().for_each(|group| remove_hook(group));
-            groups.retain(|group| !group.is_empty());
+            for group in groups.iter_mut() {
+                is_last_emptied = empty(group);
+            }
+            if is_last_emptied {
+                groups.remove(groups.len() - 1);
+            }
         }
         Some(Item::Value(Value::Array(groups))) => {
-            groups.iter_mut().filter_map(Value::as_inline_table_mut).for_each(|it| remove_hook(it));
-            groups.retain(|group| !group.as_inline_table().is_some_and(InlineTable::is_empty));
+            for group in groups.iter_mut() {
+                is_last_emptied = group.as_inline_table_mut().is_some_and(|it| empty(it));
+            }
+            if is_last_emptied {
+                groups.remove(groups.len() - 1);
+            }
             if groups.is_empty()
                 && let Some(hooks) = table(settings, &HOOKS)
             {

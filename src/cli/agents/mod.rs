@@ -111,6 +111,13 @@ pub(super) fn init(args: &Args) -> Result<u8, Failure> {
         install(&dir, &settings, &setup, &project).map_err(|error| unwritable(&dir.0, &error))?;
     Change::apply_all(&changes)?;
     note!("Tools found: {}. Start the agents anew.", printable(&tools.join(", ")));
+    if let Some(Required { dir, lines }) = settings.required.get(scope.name()) {
+        let lines: Vec<_> = lines.iter().map(|line| line.join(" ")).collect();
+        let list = format!("./{}: {}", dir.display(), lines.join("; "));
+        note!("The hook asks for these checks and no others, in {}", printable(&list));
+    } else {
+        note!("This set-up requires no check, and has no hook; see --require.");
+    }
     for agent in &agents {
         for line in agent.notes(&setup).into_iter().chain(report::obstacle(*agent, workspace)) {
             note!("{}: {}", agent.name(), printable(&line));

@@ -78,3 +78,11 @@ fn a_required_check_is_one_command() {
         assert!(Check::parse(line).is_err(), "{line}");
     }
 }
+
+#[test]
+fn the_hooks_of_codex_keep_their_positions() {
+    let text = CODEX("", Some(&setup())).unwrap() + "[[hooks.Stop]]\nmatcher = 'mine'\n";
+    assert_eq!(CODEX(&text, Some(&setup())).unwrap(), text);
+    let left: toml::Table = CODEX(&text, None).unwrap().parse().unwrap();
+    assert_eq!(left["hooks"]["Stop"][1]["matcher"].as_str(), Some("mine"));
+}

@@ -2,7 +2,7 @@
 //! passed on the files as they are. It speaks the `Stop` hook of Claude Code, which Codex shares.
 //!
 //! Invariant: it runs and restores nothing, objects once a turn at most, and repeats no text from a
-//! sandbox's cache. If it fails, the agent stops as it would without it.
+//! sandbox's cache.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -47,14 +47,30 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         return Ok(exit::OK);
     }
     let cwd = event.cwd.and_then(|it| it.canonicalize().ok()).map_or_else(current_dir, Ok)?;
+    // Silence would look like a pass.
+    let reason = reminder(args, &cwd).unwrap_or_else(|failure| {
+        Some(format!("Tell the user that the required checks cannot be judged. {failure}"))
+    });
+    if let Some(reason) = reason {
+        print_text(&format!("{}\n", json!({ "decision": "block", "reason": reason })))?;
+    }
+    Ok(exit::OK)
+}
+
+/// `None` if all required checks have passed.
+fn reminder(args: &Args, cwd: &Path) -> Result<Option<String>, Failure> {
     // Claude Code reports where its shell is now, which may be in another repository.
     let start = std::env::var_os("CLAUDE_PROJECT_DIR").filter(|_| args.agent == "claude");
-    let start = start.and_then(|it| std::fs::canonicalize(it).ok()).unwrap_or_else(|| cwd.clone());
+    let start =
+        start.and_then(|it| std::fs::canonicalize(it).ok()).unwrap_or_else(|| cwd.to_owned());
     let (workspace, _) = Project::find(&start).map_err(settings_failure)?;
     let store = Store::find(&args.node, workspace)?;
-    let Some(context) = &store.agents else { return Ok(exit::OK) };
-    let Some(required) = context.required() else { return Ok(exit::OK) };
-    let worktree = [&cwd, &start].into_iter().find_map(|dir| context.repository.worktree(dir));
+    let Some(context) = &store.agents else { return Ok(None) };
+    let Some(required) = context.required() else {
+        let hint = "after moving it, run `evalmesh init --agents --require` again";
+        return Err(Failure::new(exit::FAILED, "none is known for this repository", hint));
+    };
+    let worktree = [cwd, &start].into_iter().find_map(|dir| context.repository.worktree(dir));
     let root: &PathBuf = &worktree.unwrap_or(workspace).iter().chain(&required.dir).collect();
 
     let runtime = runtime()?;
@@ -71,17 +87,15 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
             open.push(format!("    {start}{line}"));
         }
     }
-    if !open.is_empty() {
-        let reason = format!(
+    Ok((!open.is_empty()).then(|| {
+        format!(
             "evalmesh knows of no pass of these checks on the files as they are now. Run them in \
              {}, exactly as written, and fix or report what fails:\n{}\n\
              If one has just passed, put `evalmesh run -v` before it: it has missed the cache.",
             root.display(),
             open.join("\n")
-        );
-        print_text(&format!("{}\n", json!({ "decision": "block", "reason": reason })))?;
-    }
-    Ok(exit::OK)
+        )
+    }))
 }
 
 /// Asks where the agent has run the check last: in its sandbox, or with the node.

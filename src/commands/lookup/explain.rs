@@ -216,7 +216,15 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
                 continue;
             }
             if is_exact {
-                return Ok(Some(Ran { verdict, id: entry.id, other_variables: None }));
+                let is_of_other_build =
+                    verdict.status == 0 && verdict.kept_build(cache.question, history).is_some();
+                let ran = Ran { verdict, id: entry.id, other_variables: None };
+                if !is_of_other_build {
+                    return Ok(Some(ran));
+                }
+                // This directory may have a verdict of its own.
+                nearest = Some(ran);
+                break;
             }
             if nearest.is_none()
                 && verdict.variables != variables.digest()
