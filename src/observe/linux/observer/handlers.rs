@@ -44,6 +44,8 @@ impl Observer {
                         handlers.interrupting.set(signal, false);
                         handlers.restarting.set(signal, true);
                     }
+                    let handlers = self.tree.member(pid)?.handlers;
+                    self.signals.update_suspects(notification.id, pid, handlers);
                 }
                 return None;
             }

@@ -132,7 +132,9 @@ signal.setitimer(0, 0)";
 #[test]
 fn without_a_tracer_restarted_calls_are_not_reported() {
     without_ptrace(|| {
-        let script = "ticks(0.0005); signal.siginterrupt(signal.SIGALRM, False)
+        // The timer starts last, or it could interrupt the `sigaction` that sets the flag.
+        let script = "ticks(0); signal.siginterrupt(signal.SIGALRM, False)
+signal.setitimer(0, 0.0005, 0.0005)
 for _ in range(5000): assert libc.access(b'.', 0) == 0";
         let script = format!("{PRELUDE}{script}\nsignal.setitimer(0, 0)");
         let outcome = Test::new().file("t.py", &script).sh("python3 t.py && cat t.py");
