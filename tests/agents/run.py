@@ -270,6 +270,10 @@ class Setup(Agent):
         self.evalmesh("init", "--agents", "--remove")
         self.assertEqual(self.files(), before)
 
+    def test_only_the_set_up_needs_a_data_directory(self):
+        self.evalmesh("init", "--agents", "codex", status=20, EVALMESH_DATA="")
+        self.evalmesh("init", EVALMESH_DATA="")
+
     def test_a_broken_file_keeps_all_from_changing(self):
         self.write({".codex/config.toml": "a = 1\nb ="}, self.second)
         before = self.files()

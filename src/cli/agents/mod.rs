@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
+
 use self::agent::Agent;
 use self::change::{Change, unwritable};
 use self::setup::{MARK, Setup};
@@ -33,6 +35,8 @@ const LAUNCHERS: [&str; 8] = ["hatch", "npx", "pdm", "pipenv", "poetry", "python
 const MIN_CACHE_BYTES: u64 = 1_000_000;
 
 #[derive(Debug, clap::Args)]
+// A plain `init` does not use the data directory, and works even if `EVALMESH_DATA` is empty.
+#[command(mut_arg("data", |it| it.value_parser(OsStringValueParser::new().map(PathBuf::from))))]
 pub(super) struct Args {
     /// Set up coding agents instead, so that their checks are cached [default: all that are
     /// installed].
