@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -452,3 +453,22 @@ print(own_name())
         Path(name).mkdir()
         Path(name, "pyproject.toml").touch()
         assert python(program, f"{name}/script.py").strip() == name
+
+
+def test_a_sample_ends_with_its_call_although_the_watching_thread_lingers(monkeypatch):
+    may_end = threading.Event()
+    monkeypatch.setattr("evalmesh._http.Connection.is_broken", lambda _: not may_end.wait(30))
+
+    @tool(observed=True, version=1)
+    def throw():
+        return 6
+
+    @tool(version=1, key=None)
+    def throws():
+        ran.append("throws")
+        return [throw.sample(number)() for number in range(2)]
+
+    try:
+        assert (throws(), throws(), ran) == ([6, 6], [6, 6], ["throws"])
+    finally:
+        may_end.set()

@@ -25,20 +25,21 @@ class Watch:
         self._has_ended = threading.Event()
         self._lock = threading.Lock()
         self._resumed: Connection | None = None
-        arguments = (connection, body)
+        self._body: Callable[[], Body] | None = body
+        arguments = (connection,)
         # Without a thread, the call is made again at its end.
         with contextlib.suppress(RuntimeError):
             threading.Thread(target=self._run, args=arguments, name="evalmesh", daemon=True).start()
 
-    def _run(self, connection: Connection, body: Callable[[], Body]) -> None:
+    def _run(self, connection: Connection) -> None:
         with contextlib.suppress(Error):
             for _ in range(_MAX_RESUMPTIONS):
                 while not connection.is_broken():
                     if self._has_ended.wait(_CHECK_SECONDS):
                         return
-                if self._has_ended.is_set():
+                if (body := self._describe()) is None:
                     return
-                connection = finish(_node.post("/v1/calls", body(), blocking=True))
+                connection = finish(_node.post("/v1/calls", body, blocking=True))
                 with self._lock:
                     if self._has_ended.is_set():
                         connection.close()
@@ -47,9 +48,15 @@ class Watch:
                         self._resumed.close()
                     self._resumed = connection
 
+    def _describe(self) -> Body | None:
+        body = self._body
+        return body() if body else None
+
     def end(self) -> Connection | None:
         """The response of the next node, if the call has been made again."""
         with self._lock:
             self._has_ended.set()
+            # It holds the tool, which lookups would find for as long as the thread lingers.
+            self._body = None
             resumed, self._resumed = self._resumed, None
         return resumed
