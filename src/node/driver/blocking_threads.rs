@@ -20,6 +20,7 @@ use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::node::limits::{BLOCKING_THREADS, EVENT_QUEUE_CAPACITY, queue_full_error};
 use crate::node::{spawn, spawn_blocking};
+use crate::simulated;
 
 /// Slots in the loop's queue that are never reserved. They are left for the events of callers.
 const NEVER_RESERVED: usize = EVENT_QUEUE_CAPACITY / 8;
@@ -50,7 +51,7 @@ impl BlockingThreads {
         task: impl FnOnce() -> Input + Send + 'static,
     ) {
         if let Some(slot) = self.reserve(on_failure) {
-            spawn_blocking(&self.runtime, move || slot.send(task()));
+            run_detached(&self.runtime, move || slot.send(task()));
         }
     }
 
@@ -63,7 +64,7 @@ impl BlockingThreads {
         let Some(slot) = self.reserve_leaving(EVENT_QUEUE_CAPACITY / 2, on_failure) else { return };
         let (runtime, permits) = (self.runtime.clone(), Arc::clone(&self.peer_thread_permits));
         let start = move |permit: OwnedSemaphorePermit| {
-            spawn_blocking(&runtime, move || {
+            run_detached(&runtime, move || {
                 slot.send(task());
                 drop(permit);
             });
@@ -105,6 +106,16 @@ impl BlockingThreads {
         }
         self.not_started.push_back(on_failure(queue_full_error()));
         None
+    }
+}
+
+/// Runs work on a blocking thread. In a simulation it takes no time and is done at once, since a
+/// task would make the simulator look for new timers in each of the next ticks.
+fn run_detached(runtime: &Handle, work: impl FnOnce() + Send + 'static) {
+    if simulated::current().is_some() {
+        work();
+    } else {
+        spawn_blocking(runtime, work);
     }
 }
 

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::task::AtomicWaker;
 use futures::{FutureExt, StreamExt};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeMetrics};
-use tokio::task::JoinHandle;
 
 use super::trace::Context;
 use crate::simulated::{self, Process as _};
@@ -29,6 +29,7 @@ pub(super) struct Process<'a> {
     /// The tasks that need not be `Send`: agents, or the body of the test.
     tasks: FuturesUnordered<LocalBoxFuture<'a, ()>>,
     woken: Arc<Flag>,
+    marker: Arc<Marker>,
     /// The time on the runtime's clock.
     clock: Duration,
     active_at: Duration,
@@ -50,6 +51,36 @@ impl Wake for Flag {
     }
 }
 
+/// A task that only notes that it was polled; see [`Process::run_until_idle`].
+#[derive(Default)]
+struct Marker {
+    waker: AtomicWaker,
+    is_queued: AtomicBool,
+}
+
+impl Marker {
+    fn spawn(runtime: &Runtime) -> Arc<Self> {
+        let marker = Arc::<Self>::default();
+        let shared = Arc::clone(&marker);
+        runtime.spawn(poll_fn(move |context| {
+            shared.waker.register(context.waker());
+            shared.is_queued.store(false, Ordering::Relaxed);
+            Poll::<()>::Pending
+        }));
+        marker
+    }
+
+    /// Puts it behind all tasks that are ready.
+    fn queue(&self) {
+        self.is_queued.store(true, Ordering::Relaxed);
+        self.waker.wake();
+    }
+
+    fn is_queued(&self) -> bool {
+        self.is_queued.load(Ordering::Relaxed)
+    }
+}
+
 impl<'a> Process<'a> {
     pub(super) fn new(context: Context) -> Self {
         // The intervals are explained at `run_until_idle`.
@@ -61,6 +92,7 @@ impl<'a> Process<'a> {
             context: Arc::new(context),
             handle: runtime.handle().clone(),
             metrics: runtime.metrics(),
+            marker: Marker::spawn(&runtime),
             runtime: Some(runtime),
             tasks: FuturesUnordered::new(),
             woken: Arc::default(),
@@ -123,7 +155,8 @@ impl<'a> Process<'a> {
             self.active_at = now;
         }
         let slack = (now.saturating_sub(self.active_at) / SLACK_DIVISOR).clamp(TICK, MAX_SLACK);
-        let has_tasks = !self.tasks.is_empty() || self.metrics.num_alive_tasks() > 0;
+        // The marker is always alive.
+        let has_tasks = !self.tasks.is_empty() || self.metrics.num_alive_tasks() > 1;
         self.check_at = (has_tasks || self.polls_left == 0).then(|| whole_ticks(now + slack));
         has_run
     }
@@ -131,17 +164,18 @@ impl<'a> Process<'a> {
     /// Returns whether any task ran.
     ///
     /// The runtime polls the future of `block_on`, then one task, and then its timers. The task is
-    /// the oldest that is ready. So if a marker task ends in the turn after it was spawned, nothing
+    /// the oldest that is ready. So if the marker runs in the turn after it was queued, nothing
     /// else is ready. The future is always ready, so the runtime never moves its clock by itself.
     fn run_until_idle(&mut self) -> bool {
-        let Self { runtime: Some(runtime), tasks, woken, polls_left, .. } = self else {
+        let Self { runtime: Some(runtime), tasks, woken, marker, polls_left, .. } = self else {
             return false;
         };
         let _process = simulated::enter(self.context.clone());
         let waker = Waker::from(Arc::clone(woken));
         let mut has_run = self.metrics.global_queue_depth() > 0;
-        let (mut has_fired_timers, mut is_idle, mut marker) =
-            (false, false, None::<JoinHandle<()>>);
+        let mut has_fired_timers = false;
+        // Whether nothing has run since the marker was queued.
+        let mut is_idle = false;
         runtime.block_on(poll_fn(|context| {
             if *polls_left == 0 {
                 return Poll::Ready(());
@@ -153,13 +187,16 @@ impl<'a> Process<'a> {
                 while tasks.poll_next_unpin(context) == Poll::Ready(Some(())) {}
             }
             has_run |= is_woken;
-            match &marker {
-                Some(marker) if !marker.is_finished() => (is_idle, has_run) = (false, true),
-                Some(_) if is_idle && !is_woken => return Poll::Ready(()),
-                _ if has_fired_timers => {
-                    (is_idle, marker) = (!is_woken, Some(runtime.spawn(async {})));
-                }
-                _ => has_fired_timers = true,
+            if !has_fired_timers {
+                has_fired_timers = true;
+            } else if marker.is_queued() {
+                is_idle = false;
+                has_run = true;
+            } else if is_idle && !is_woken {
+                return Poll::Ready(());
+            } else {
+                is_idle = !is_woken;
+                marker.queue();
             }
             context.waker().wake_by_ref();
             Poll::Pending
