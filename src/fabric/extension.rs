@@ -57,6 +57,12 @@ pub(crate) enum ExtendedInput {
         expect(dead_code, reason = "for nodes")
     )]
     FetchedNotStored(ContentId),
+    /// A tool's observation of this question, made at this time, was a hit.
+    #[cfg_attr(
+        all(feature = "sim", not(feature = "node")),
+        expect(dead_code, reason = "for nodes")
+    )]
+    ObservationUsed(ContentId, u64),
     /// This node is about to stop, and its log has this length. Repeated while it waits.
     #[cfg_attr(
         all(feature = "sim", not(feature = "node")),
@@ -235,6 +241,7 @@ impl Fabric {
             }
             ExtendedInput::KeptChecked(ask, lacks) => self.on_kept_checked(step, ask, lacks),
             ExtendedInput::FetchedNotStored(id) => self.on_fetched_not_stored(now, id),
+            ExtendedInput::ObservationUsed(id, at) => self.on_observation_used(step, id, at),
             ExtendedInput::HandOver(length) => self.hand_over(step, length),
         }
         self.finish_step(step);

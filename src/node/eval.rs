@@ -19,16 +19,16 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::blocking::block_on;
 use super::driver::Event;
-use super::limits::{MAX_INLINE_HASH_BYTES, queue_full_error};
+use super::limits::{EVENT_QUEUE_CAPACITY, MAX_INLINE_HASH_BYTES, queue_full_error};
 use super::nested::max_depth;
 use super::{Node, inputs, records};
 use crate::cassette::{Lookup, Memo, Tier};
 use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::{Answer, AnswerFuture, Eval, Origin};
-use crate::fabric::{CallerId, CallerQuestion, Delay, Delivery};
+use crate::fabric::{CallerId, CallerQuestion, Delay, Delivery, ExtendedInput};
 use crate::id::ContentId;
 use crate::message::Topic;
-use crate::record::{Record, Resolved};
+use crate::record::{Record, Resolved, Trace};
 use crate::reply::{BlobRef, Payload};
 use crate::request::{Accept, AnswerFrom, Class, Engine, Request, Terms};
 use crate::simulated::{Ended, Operation, Traced};
@@ -352,11 +352,24 @@ impl Node {
                 Lookup::Miss(why) => return Ok(Err(why)),
             }
         };
+        self.compare_with_members(held.record(), terms);
         let origin = match held.tier {
             Tier::Ram => Origin::Ram,
             Tier::Disk => Origin::Disk,
         };
         Ok(Ok(self.answer(id, Delivery { reply: held.into_reply(), origin, recorded: true })))
+    }
+
+    /// Has the loop look for later observations of a tool that was a hit. The hit does not wait.
+    fn compare_with_members(&self, record: &Record, terms: Terms) {
+        let is_of_tool = || terms.is_paid || record.trace.as_ref().and_then(Trace::call).is_some();
+        let events = &self.inner.events;
+        // A busy loop keeps its queue for misses, and a later hit tries again.
+        let has_room = || events.capacity() > EVENT_QUEUE_CAPACITY / 4 * 3;
+        if record.class == Class::Observed && is_of_tool() && self.is_in_fleet() && has_room() {
+            let used = ExtendedInput::ObservationUsed(record.request, record.observed_at);
+            drop(events.try_send(Event::Extended(used)));
+        }
     }
 
     /// Builds the caller's [`Answer`], and updates the cache hit counters.

@@ -17,6 +17,10 @@
 //! - The announcement came first. `fetch_announced` compares each new local observation with the
 //!   recent announcements.
 //!
+//! A node that has restarted, or was away for long, reads logs in segments, which name only
+//! questions. Asking for all of those would cost too much, so it compares the observations of tools
+//! that its callers use, each once (`on_observation_used` and `on_segment_merged`).
+//!
 //! Each fetch runs in the background as a *flight* (an in-progress request) with a placeholder
 //! instead of a caller. Its answer is only recorded. Failed fetches are retried every second.
 
@@ -24,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::waiter::Waiter;
 use super::{Fetch, Flight};
-use crate::fabric::{Fabric, FlightId, Step, Time};
+use crate::fabric::{Fabric, FlightId, Step, Time, segment};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_OBSERVATION_FETCHES, MAX_RECENT_FACTS, OBSERVATION_FETCH_ATTEMPTS};
 use crate::message::{Batch, LogItem};
@@ -35,6 +39,8 @@ use crate::verified::VerifiedReply;
 /// The maximum length of `Observations::recent`. It only has to span the few milliseconds in which
 /// an announcement is verified.
 const MAX_RECENT: usize = 64;
+/// The maximum length of `Observations::used`. An entry that is dropped costs another comparison.
+const MAX_USED: usize = 16 * 1024;
 /// How many fetches are repeated per heartbeat, that is, per second.
 const RETRIES_PER_HEARTBEAT: usize = 64;
 
@@ -50,6 +56,10 @@ pub(in crate::fabric) struct Observations {
     recent: VecDeque<(ContentId, u64)>,
     /// The questions and times of the latest observations that callers have recorded here.
     own_times: VecDeque<(ContentId, u64)>,
+    /// The same for the observations of tools that were hits since this node started.
+    used: BTreeMap<ContentId, u64>,
+    /// The members of whose logs a part came in segments.
+    summarized: BTreeSet<NodeId>,
 }
 
 impl Observations {
@@ -58,9 +68,10 @@ impl Observations {
         self.own_times.drain(..self.own_times.len().saturating_sub(MAX_RECENT));
     }
 
-    /// Whether an observation that was just recorded here replaces this one.
+    /// Whether this node has that observation already, or one that replaces it.
     fn has_replaced(&self, record: &Record) -> bool {
         self.own_times.iter().any(|(id, at)| *id == record.request && *at > record.observed_at)
+            || self.used.get(&record.request).is_some_and(|at| *at >= record.observed_at)
     }
 
     /// Ends the attempts to fetch a member's answer, which has arrived or is of no use.
@@ -123,6 +134,41 @@ impl Fabric {
             self.fetch_answers(step, holder, vec![id]);
         }
         self.fetch_announced(step, id, answer, self.config.me);
+    }
+
+    /// Compares a hit with the answers of the members that have not announced theirs to this node.
+    pub(in crate::fabric) fn on_observation_used(
+        &mut self,
+        step: &mut Step<'_>,
+        id: ContentId,
+        observed_at: u64,
+    ) {
+        let used = &mut self.observations.used;
+        if used.insert(id, observed_at).is_some() {
+            return;
+        }
+        if used.len() > MAX_USED {
+            used.pop_first();
+        }
+        for holder in self.holders.holders(id.fingerprint()) {
+            if self.observations.summarized.contains(&holder) {
+                self.fetch_answers(step, holder, vec![id]);
+            }
+        }
+    }
+
+    /// The same for hits that came before a segment of a member's log. Its `keys` are sorted.
+    pub(in crate::fabric) fn on_segment_merged(
+        &mut self,
+        step: &mut Step<'_>,
+        member: NodeId,
+        keys: &[u64],
+    ) {
+        self.observations.summarized.insert(member);
+        let is_listed =
+            |id: &ContentId| keys.binary_search(&segment::key(id.fingerprint())).is_ok();
+        let questions = self.observations.used.keys().copied().filter(is_listed).collect();
+        self.fetch_answers(step, member, questions);
     }
 
     /// Remembers the answers in a verified announcement, and fetches those that differ from this

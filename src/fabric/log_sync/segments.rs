@@ -178,6 +178,7 @@ impl Fabric {
                 self.counters.segments += 1;
                 if self.holders.lacks_segment(author, &name) {
                     self.holders.merge_segment(author, &name, &keys);
+                    self.on_segment_merged(step, author, &keys);
                 }
                 self.relay_segment(name.digest, bytes);
                 self.continue_fetch(step, author);

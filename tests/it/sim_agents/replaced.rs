@@ -327,3 +327,31 @@ fn a_replacement_by_age_reaches_a_member_that_was_off() {
         assert_eq!(call(&fleet, 2, 9).await, 2);
     });
 }
+
+#[test]
+fn observations_settle_although_both_nodes_were_restarted() {
+    let observe = async |node: Host| {
+        let observe = async |_: Call, (): ()| Ok::<_, ToolError>(evalmesh::node::unix_micros());
+        node.tool("observe", 1, observe).observed().call(&()).await.unwrap().value
+    };
+    for is_used_while_apart in [false, true] {
+        sim::fleet(2).seeds(2).run(async |fleet| {
+            fleet.partition(&[0], &[1]);
+            let earlier = fleet.spawn(0, observe).join().await;
+            let later = fleet.spawn(1, observe).join().await;
+            assert!(earlier < later);
+            for node in [0, 1] {
+                fleet.crash(node);
+                fleet.restart(node);
+            }
+            if !is_used_while_apart {
+                fleet.heal();
+                fleet.sleep(Duration::from_secs(5)).await;
+            }
+            fleet.spawn(0, observe).join().await;
+            fleet.heal();
+            fleet.sleep(Duration::from_secs(5)).await;
+            assert_eq!(fleet.spawn_on_all(observe).join().await, [later; 2]);
+        });
+    }
+}
