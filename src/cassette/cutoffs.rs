@@ -31,7 +31,7 @@ pub(crate) enum Group<'a> {
 }
 
 impl Group<'_> {
-    /// In [`Self::Forgotten`], this stands for any inputs.
+    /// In a group of a call, this stands for any inputs.
     pub(crate) const ALL_INPUTS: Digest = Digest::from_bytes([0; 32]);
 
     /// What a result with this trace replaces.
@@ -133,8 +133,9 @@ impl Cassette {
         if let Some(call) = trace.call().filter(|call| has_any(prefix_of(*call)))
             && let Some(inputs) = trace.inputs_digest()
         {
-            groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
-            groups.push(Group::Forgotten(call, Group::ALL_INPUTS));
+            for inputs in [inputs, Group::ALL_INPUTS] {
+                groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
+            }
         }
         if has_any(PATHS) {
             let paths = trace.roots.iter().filter(|root| is_path(root.kind));

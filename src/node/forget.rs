@@ -179,9 +179,8 @@ impl Node {
     /// On the same terms, [`Forget::Read`] also reaches answers that this node does not hold.
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
         let ids = self.retract_selected(what.clone(), self.is_in_fleet()).await?;
-        if let Forget::Read(path) = what
-            && self.is_in_fleet()
-        {
+        if let Forget::Read(path) = what {
+            // Also without a fleet, for the runs that are under way.
             let now = self.unix_micros();
             self.issue_retractions(move |node| {
                 let groups = [(Group::Path(&path), now)];

@@ -108,10 +108,9 @@ impl Node {
                 return outcome;
             }
             sleep(RETRY_INTERVAL).await;
-            let now = self.inner.clock.now();
-            if self.inspect(move |driver| driver.fabric.is_worth_calling(now, peer)).await
-                != Ok(true)
-            {
+            let is_worth_it =
+                self.inspect(move |it| it.fabric.is_worth_calling(it.clock.now(), peer));
+            if is_worth_it.await != Ok(true) {
                 return outcome;
             }
         }

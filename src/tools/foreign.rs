@@ -131,15 +131,20 @@ impl<A, T, E> Tool<A, T, E> {
 
 impl ForeignTool {
     /// Calls the tool. The events have its items if `with_items` is set. If its answer is recorded,
-    /// `parent` comes to depend on it.
+    /// `parent` comes to depend on it. `digest` is set to that of the result with its items.
     pub(crate) fn call_encoded(
         &self,
         arguments: Encoded,
         with_items: bool,
         parent: Option<Call>,
+        digest: Option<Arc<OnceLock<Digest>>>,
     ) -> BoxStream<'static, ForeignEvent> {
         let answering = move |tool: Self| async move {
             let answered = tool.answer_encoded(arguments).await?;
+            if let Some(digest) = digest {
+                let (reply, ..) = &answered;
+                digest.get_or_init(|| reply.answer());
+            }
             if let Some(parent) = parent {
                 let has_own_dir = tool.workspace.choice() == Choice::Own;
                 parent.depend_on(&tool, has_own_dir, &answered).await?;

@@ -312,6 +312,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 answer => answer?,
             };
             let Some(dependencies) = Dependency::decode_list(&answer.reply) else {
+                if self.is_of_retracted_run(&answer).await? {
+                    continue;
+                }
                 return Ok((question, Ok(answer)));
             };
             former = question.has_unchecked_calls(&dependencies).then(|| question.clone());

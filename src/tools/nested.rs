@@ -22,12 +22,9 @@ use super::workspace::{Workspace, elsewhere};
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{COMMAND_INPUTS, Dependency};
 use crate::memo::fingerprint::tagged;
-use crate::record::RootKind;
+use crate::record::{NESTED_ANSWERS, RootKind};
 use crate::reply::{OutputFile, Payload, Reply};
 use crate::request::Accept;
-
-/// The file of a reply that has its [`UsedAnswers`].
-const USED_FILE: &str = "nested-answers";
 
 /// All that decides what a call of a tool returns, besides its arguments and inputs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,7 +126,7 @@ pub(super) struct UsedAnswers {
 impl UsedAnswers {
     /// Those of a reply. `None` if they cannot be read.
     pub(super) fn of(reply: &Reply) -> Option<Self> {
-        match reply.files.iter().find(|file| file.path.as_str() == USED_FILE) {
+        match reply.files.iter().find(|file| file.path.as_str() == NESTED_ANSWERS) {
             Some(file) => postcard::from_bytes(file.data.bytes()?).ok(),
             None => Some(Self::default()),
         }
@@ -137,7 +134,7 @@ impl UsedAnswers {
 
     pub(super) fn add_to(&self, reply: &mut Reply) {
         let bytes = postcard::to_stdvec(self).expect("plain values encode into memory");
-        let path = USED_FILE.parse().expect("a valid path");
+        let path = NESTED_ANSWERS.parse().expect("a valid path");
         reply.files.push(OutputFile {
             path,
             executable: false,

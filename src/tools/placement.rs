@@ -30,6 +30,9 @@ use crate::placement::{Place, tool_key};
 use crate::request::AnswerFrom;
 use crate::stream::protocol::{Op, Outcome};
 
+const RAN_AGAIN: &str = "was given to a peer, and has run here as well; a peer finds no files, and \
+    must offer it with the same `max_age`, variables and inner tools";
+
 /// While this exists, members of the fleet can have a tool run here; see [`Tool::offer`].
 #[must_use = "dropping it withdraws the offer"]
 pub struct Offered {
@@ -53,7 +56,7 @@ where
         let key = tool_key(&self.asked(Encoded::new(&())?, true).await?.first.request);
         let (offer, host) = (random_name()?, self.host.clone());
         let nowhere = Workspace::new(format!("/nonexistent-{offer}").into()).chosen(Choice::Sealed);
-        let tool = Self { workspace: Arc::new(nowhere), ..self.place(Place::Here) };
+        let tool = Self { workspace: Arc::new(nowhere), ..self.with_job() };
         host.call(calls::take_call(offer, key)).await?;
         let serve = async move {
             let mut serving = JoinSet::new();
@@ -117,6 +120,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Self { place, ..self.clone() }
     }
 
+    /// The same tool for a call that has got one of this node's jobs.
+    fn with_job(&self) -> Self {
+        let mut tool = self.place(Place::Here);
+        tool.callers.has_job = true;
+        tool
+    }
+
     /// Whether what is recorded leads to no usable reply, and a peer could compute one.
     async fn has_outdated_reply(&self, asked: &Asked) -> Result<bool, EvalError> {
         if self.place == Place::Anywhere && self.host.age_limit().is_none() {
@@ -171,7 +181,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             },
             () = turn => None,
         };
-        let (reply, origin, question) = self.shared_answer(asked).await?;
+        let was_placed = asked.missed.get().is_some();
+        let (reply, origin, question) = self.with_job().shared_answer(asked).await?;
+        if was_placed && origin == Origin::Computed {
+            self.checked_identity()?.warn_once(RAN_AGAIN);
+        }
         Ok((reply, fetched_from.filter(|_| origin != Origin::Computed).unwrap_or(origin), question))
     }
 }

@@ -134,6 +134,8 @@ pub(super) struct CallStack {
     innermost: Option<ContentId>,
     /// Set once a tool that the last of them has asked has dropped a call, or seen one fail.
     has_incomplete_answer: Arc<AtomicBool>,
+    /// Whether one of them was placed on this node, and so takes one of its jobs.
+    pub(super) has_job: bool,
 }
 
 impl CallStack {

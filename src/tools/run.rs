@@ -164,7 +164,10 @@ impl Run {
                 result = &mut running => result,
                 ended = claim.superseded() => {
                     drop(claim);
-                    if may_give_up && ended.is_ok() {
+                    // A list may lead to another miss, and a client runs its function only once.
+                    let is_answered =
+                        ended.as_ref().is_ok_and(|it| Dependency::decode_list(&it.reply).is_none());
+                    if may_give_up && is_answered {
                         return Ok(None);
                     }
                     let (reply, recording) = running.await?;

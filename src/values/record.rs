@@ -43,6 +43,8 @@ const UPSTREAM_BYTES: usize = 64;
 /// The [`Record::evaluator`] of an answer that stays on its machine. Its question's id is derived
 /// from a secret, so no other node can ask for it unless it is told that id.
 pub(crate) const LOCAL_EVALUATOR: &str = "this machine only";
+/// The file of a tool's reply that lists the answers of its nested calls.
+pub(crate) const NESTED_ANSWERS: &str = "nested-answers";
 
 /// An output file, by digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -230,8 +232,14 @@ impl Record {
         // Upstream answers may have come from a node that the filter excludes. Those of a labelled
         // answer have its label.
         *accept == Accept::Members
-            || (is_listed && self.upstream.is_empty())
+            || (is_listed && (self.upstream.is_empty() || self.lists_nested_answers()))
             || accept.lists_label(self.label())
+    }
+
+    /// Whether it is a tool's result whose nested answers each lookup checks with its own filter.
+    fn lists_nested_answers(&self) -> bool {
+        self.files.iter().any(|file| file.path.as_str() == NESTED_ANSWERS)
+            && self.trace.as_ref().and_then(Trace::call).is_some()
     }
 
     /// The label under which its producer says that it was made. `Trust` checks that claim.

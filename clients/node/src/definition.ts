@@ -90,6 +90,8 @@ export interface Definition {
   variant?: Variant<Definition>;
   /** Its options, if a running tool has derived it. Only tools of the same run see them. */
   derived?: Variant<Definition>;
+  /** Its directory, if a running tool has given it that. */
+  derivedDir?: string;
 }
 
 export const registry = new Registry<Definition>();
@@ -163,10 +165,13 @@ export function withOptions(definition: Definition, options: Options, isNew = fa
   if (run && options.dir !== undefined && !isAbsolute(options.dir)) {
     // No lookup would notice if the running tool got another current directory.
     other.variant = undefined;
+    other.derivedDir = other.options.dir;
   } else if (isNew || !run || definition.variant?.definedIn === run) {
     other.variant = registry.register(other.name, other);
+    other.derivedDir = undefined;
   } else {
     other.derived = registry.register(other.name, other, true);
+    if (options.dir !== undefined) other.derivedDir = other.options.dir;
   }
   return other;
 }

@@ -9,7 +9,7 @@ import { isDeepStrictEqual } from "node:util";
 
 import { NOTICE_MILLIS, noteAbandoned, takeAbandoned } from "./abandoned.js";
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
-import { type Answer, type Definition, tapeOf } from "./definition.js";
+import { type Answer, type Definition, type Options, tapeOf } from "./definition.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
 import { Unresponsive } from "./liveness.js";
 import { callHeader, secrets } from "./models.js";
@@ -17,13 +17,16 @@ import {
   CHECKOUT,
   JAVASCRIPT,
   MODULE,
+  type Made,
   asNested,
+  inherited,
   isDerivedToRun,
+  repeat,
   variable,
   warnOfFormer,
 } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
-import { Permits } from "./permits.js";
+import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
 import { decode, encodeResult } from "./values.js";
 import { current, running } from "./variants.js";
@@ -37,11 +40,11 @@ interface End {
   origin: string;
   id: string | null;
   not_taped?: string;
+  digest?: string;
 }
 
 /** How long a caller that only waits leaves the next node to the one whose function runs. */
 const HEAD_START_MILLIS = 1000;
-const outermost = new Permits();
 
 export class Exchange {
   answer?: Answer<unknown>;
@@ -54,7 +57,8 @@ export class Exchange {
   /** The request with the key of version 0.1, while that is the one to send. */
   #former?: string;
   #parent?: Exchange;
-  #children?: Permits;
+  readonly #inherited: Options = {};
+  #made?: Made;
   #response?: Response;
   /** The same call on the next node, made while the function still ran. */
   #resumed?: Promise<Response | undefined>;
@@ -76,6 +80,7 @@ export class Exchange {
   /** What another node must be told if this one is lost. */
   readonly #reads: [Read, Promise<Outcome>][] = [];
   readonly #items: string[] = [];
+  readonly #calls: Made[] = [];
 
   constructor(tool: Definition, args: unknown[]) {
     [this.#tool, this.#args] = [tool, args];
@@ -89,15 +94,17 @@ export class Exchange {
       if (this.#parent) this.#parent.#isVolatile = true;
       throw error;
     }
-    if (this.#parent) this.#parent.#openChildren.add(this);
-    if (this.#parent) this.#parent.#dependOn(this);
+    const outer = this.#parent;
+    if (!outer) return;
+    this.#inherited = inherited(tool.options, { ...outer.#tool.options, ...outer.#inherited });
+    outer.#openChildren.add(this);
+    outer.#dependOn(this);
   }
 
   /** Tracks what the description of a nested tool does not show. */
   #dependOn(inner: Exchange): void {
-    const { options, variant } = inner.#tool;
     if (isDerivedToRun(inner.#tool)) this.#isVolatile = true;
-    const derivedDir = variant?.definition.options.dir === options.dir ? null : options.dir;
+    const { derivedDir } = inner.#tool;
     // The path of the checkout is not in this tool's key.
     if (this.question.hasCheckout(inner.question.arguments + JSON.stringify(derivedDir ?? null))) {
       this.#trackOwn(CHECKOUT);
@@ -115,9 +122,8 @@ export class Exchange {
     return this.#tool.isMemoised;
   }
 
-  /** Limits concurrent calls. Those of one parent have their own limit, against deadlocks. */
-  get permits(): Permits {
-    return this.#parent ? (this.#parent.#children ??= new Permits()) : outermost;
+  withPermit<T>(work: () => Promise<T>): Promise<T> {
+    return withPermit(this.#parent, work);
   }
 
   close(): void {
@@ -126,6 +132,9 @@ export class Exchange {
     void this.#resumed?.then((response) => response?.close());
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);
+    if (this.#parent && this.#made) this.#parent.#calls.push(this.#made);
+    // A variant keeps the run that has defined it, perhaps for long.
+    if (this.#calls.splice(0).length > 0) this.#isVolatile = true;
   }
 
   /** Returns a cached item. Without one, `answer` is set, or else the function must run. */
@@ -379,23 +388,32 @@ export class Exchange {
     // A nested call that misses under replay would keep the outer one from being cached.
     const outer = isResumed || this.#former ? undefined : this.#parent;
     const parent = outer && outer.#claim?.id;
-    const nested = outer && parent ? asNested(tool, outer.#tool, outer.#isTaped) : {};
+    const isNested = outer && (parent !== undefined || outer.#isLost);
+    const nested = isNested ? asNested(tool, outer.#tool, outer.#isTaped) : {};
     const own = { "=copy": tool.copy, "=resumed": isResumed ? "yes" : undefined };
     // The miss of a former key is not another one of the run.
     const told = { "=secrets": secrets(this.#tape), "=probe": this.#former && "yes" };
-    const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told };
-    const rest = JSON.stringify({ env, parent });
+    const mayRepeat = this.#parent && this.question.policy !== "write-only";
+    const digest = { "=digest": mayRepeat ? "yes" : undefined };
+    const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...digest };
+    if (outer?.isMemoised) this.#made = { request: this.question.replayed, env };
+    // The node passes settings on only from a caller that has its claim.
+    const rest = JSON.stringify({ env, ...(parent ? { parent } : this.#inherited) });
     return `{${this.#former ?? this.question.request},${rest.slice(1)}`;
   }
 
   async #open(): Promise<Response> {
+    const parent = this.#parent;
+    const claim = parent && parent.#claim;
     try {
       return await post("/v1/calls", this.#body());
     } catch (error) {
-      if (!hasKind(error, "not_found") || !this.#parent) throw error;
+      if (!hasKind(error, "not_found") || !claim) throw error;
       // The node no longer has the claim of the enclosing call.
-      this.#parent.#isVolatile = true;
-      this.#parent = undefined;
+      if (parent.#claim === claim) {
+        parent.#claim = undefined;
+        parent.#isLost = true;
+      }
       return this.#open();
     }
   }
@@ -425,6 +443,8 @@ export class Exchange {
         this.#repeated = [...this.#given].reverse();
       } else if (name === "claim") {
         this.#claim = { address: response.address, id: (data as { claim: string }).claim };
+      } else if (name === "end" && this.#made) {
+        this.#made.digest = (data as End).digest;
       }
       if (["item", "claim", "end"].includes(name)) return { name, data };
     }
@@ -502,7 +522,7 @@ export class Exchange {
       return await this.#commit(json);
     } catch (error) {
       if (error instanceof Unresponsive) throw error;
-      if (!hasKind(error, "unavailable") || this.#hasChildren) throw error;
+      if (!hasKind(error, "unavailable")) throw error;
     }
     this.#hangUp();
     [this.#response, this.#resumed] = [await this.#resumed, undefined];
@@ -512,6 +532,11 @@ export class Exchange {
     for (const [read, first] of this.#reads) {
       const second = await this.#tell("read", JSON.stringify(read));
       if (!isDeepStrictEqual(second?.value, (await first).value)) this.#isVolatile = true;
+    }
+    const valueOf = (name: string): string | null => variable(name, this.#tool, this.#isTaped);
+    for (const made of this.#calls) {
+      if (!this.#claim || this.#isVolatile) break;
+      if (!(await repeat(made, this.#claim, valueOf))) this.#isVolatile = true;
     }
     for (const item of this.#items) await this.#tell("items", `{"items":[${item}]}`);
     return this.#commit(json);

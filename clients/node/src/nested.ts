@@ -1,7 +1,8 @@
 /** What the node is told about the tools that ask each other. It travels among the variables. */
 
-import { type Definition, describe, keysOf, registry } from "./definition.js";
+import { type Definition, type Options, describe, keysOf, registry } from "./definition.js";
 import { warnOnce } from "./errors.js";
+import { type Address, postTo } from "./node.js";
 import { moduleFingerprint } from "./paths.js";
 import { TOOL_PREFIX, type Variant } from "./variants.js";
 
@@ -53,7 +54,8 @@ export function asNested(
   outer: Definition,
   isTaped: boolean,
 ): Record<string, string> {
-  const told: Record<string, string> = inner.options.dir === undefined ? {} : { "=dir": "own" };
+  const told: Record<string, string> = {};
+  if (inner.options.dir !== undefined) told["=dir"] = inner.derivedDir ? "chosen" : "own";
   const [own, found] = [inner.variant, registry.visible(inner.name, outer.variant)];
   const all = found.map((it) => description(it, isTaped));
   const described = own && (all[found.indexOf(own)] ?? description(own, isTaped));
@@ -67,6 +69,46 @@ export function asNested(
   if (all.some((it) => it !== described)) warn(inner, outer, AMBIGUOUS);
   const list = listed(found, all, isTaped);
   return { ...told, "=variant": described, [TOOL_PREFIX + inner.name]: list };
+}
+
+/** The settings that a nested call takes from its caller. */
+export function inherited(own: Options, { accept, strict }: Options): Options {
+  const settings: Options = {};
+  // All members would be more than the node's own setting may allow.
+  if (own.accept === undefined && accept && accept !== "members") settings.accept = accept;
+  if (own.dir === undefined && own.strict === undefined && strict) settings.strict = true;
+  return settings;
+}
+
+/** A nested call, kept in case the node ends before its caller does. */
+export interface Made {
+  /** Its request with the policy `replay`, as JSON without braces. */
+  request: string;
+  env: Record<string, unknown>;
+  digest?: string;
+}
+
+/** Makes the caller's new claim depend on a call. Returns whether its answer is the same. */
+export async function repeat(
+  made: Made,
+  claim: { address: Address; id: string },
+  valueOf: (name: string) => string | null,
+): Promise<boolean> {
+  if (!made.digest) return false;
+  const rest = JSON.stringify({ env: made.env, parent: claim.id });
+  const response = await postTo(claim.address, "/v1/calls", `{${made.request},${rest.slice(1)}`);
+  let event;
+  try {
+    do event = await response.event();
+    while (!["end", "env", "error"].includes(event.name));
+    await response.drain();
+  } finally {
+    response.close();
+  }
+  const { names, digest } = event.data as { names?: string[]; digest?: string };
+  if (!names) return digest === made.digest;
+  for (const name of names) made.env[name] = valueOf(name);
+  return repeat(made, claim, valueOf);
 }
 
 /** Whether a running tool has given it a policy that reads no cache, whatever the session's. */

@@ -54,6 +54,11 @@ export class Question {
     return this.#with(this.#identity.text, this.#keys, { policy: undefined, tape: this.#tape });
   }
 
+  /** The request that only looks the answer up. */
+  get replayed(): string {
+    return this.#with(this.#identity.text, this.#keys, { policy: "replay", tape: this.#tape });
+  }
+
   /** The arguments as JSON. */
   get arguments(): string {
     return this.#encoded.json;

@@ -67,7 +67,7 @@ function callable(definition: Definition): object {
   const answer = async (...args: unknown[]) => {
     const exchange = new Exchange(definition, args);
     try {
-      return await exchange.permits.with(async () => {
+      return await exchange.withPermit(async () => {
         await exchange.lookUp();
         return exchange.answer ?? exchange.commit(await exchange.start());
       });

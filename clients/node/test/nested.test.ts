@@ -7,7 +7,7 @@ import { setTimeout } from "node:timers/promises";
 
 import { type Tool, tool } from "evalmesh";
 
-import { ran, warnings } from "./support.js";
+import { mortalNode, ran, warnings } from "./support.js";
 
 test("a new source or key of the inner tool is used", () => {
   for (const [key, suffix, printed] of [
@@ -136,4 +136,39 @@ test("nested calls stay on the tape of a tool that cannot be recorded", async ()
   for await (const item of tool("agent", agent, { version: 1, tape: "tape" })()) items.push(item);
   equal(items[2], items[0]);
   match(String(await warnings()), /is not cached/);
+});
+
+for (const edited of ["a", "c"]) {
+  test(`nested calls outlast the node, with a file then ${edited}`, async () => {
+    const kill = await mortalNode();
+    const read = tool(`text ${edited}`, (call, name: string) => call.readText(name));
+    async function pay(): Promise<string> {
+      const before = await read("before");
+      if (ran.push(1) === 1) await kill();
+      writeFileSync("before", edited);
+      return before + (await read("after"));
+    }
+    const paid = tool(`paid ${edited}`, pay, { observed: true, version: 1, key: null });
+    writeFileSync("before", "a");
+    writeFileSync("after", "b");
+    equal(await paid(), "ab");
+    deepEqual([await paid(), ran.length], [`${edited}b`, edited === "a" ? 1 : 2]);
+    writeFileSync("after", "d");
+    equal(await paid(), `${edited}d`);
+  });
+}
+
+test("nested calls share one limit", async () => {
+  const options = { volatile: true };
+  let running = 0;
+  async function wait(): Promise<number> {
+    running++;
+    await setTimeout(1000);
+    return running--;
+  }
+  const leaf = tool("leaf", wait, options);
+  const many = () => Promise.all(Array.from({ length: 130 }, () => leaf()));
+  const branch = tool("branch", many, options);
+  const counts = (await Promise.all([branch(), branch()])).flat();
+  deepEqual([counts.length, counts.some((it) => it > 200)], [260, false]);
 });

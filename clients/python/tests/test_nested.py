@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import decimal
 import os
 import threading
 import time
@@ -472,3 +473,58 @@ def test_a_sample_ends_with_its_call_although_the_watching_thread_lingers(monkey
         assert (throws(), throws(), ran) == ([6, 6], [6, 6], ["throws"])
     finally:
         may_end.set()
+
+
+@tool(pure=True)
+def cents(amount):
+    return str(decimal.Decimal(amount).quantize(decimal.Decimal("0.01")))
+
+
+def test_the_rounding_of_an_inner_tool_counts():
+    invoice = tool(pure=True, version=1, name="invoice")(lambda: cents("2.665"))
+    assert (invoice(), invoice.answer().origin) == ("2.66", "memory")
+    with decimal.localcontext() as context:
+        context.rounding = decimal.ROUND_HALF_UP
+        assert invoice() == "2.67"
+
+
+def test_a_chosen_directory_stays_although_it_equals_the_tools_own(tmp_path, monkeypatch):
+    program = f"""
+@evalmesh.tool(version=1, identity="chosen", dir=".")
+def read(call):
+    return call.read_text("file")
+
+@evalmesh.tool(version=1, identity="chosen")
+def report(where):
+    return read.options(dir=where)()
+
+print(report("{tmp_path}/main"), end="")
+"""
+    for checkout, text in [("main", "old"), ("other", "new")]:
+        (tmp_path / checkout).mkdir()
+        monkeypatch.chdir(tmp_path / checkout)
+        Path("file").write_text("old")
+        Path("../main/file").write_text(text)
+        assert python(program) == text
+
+
+def test_nested_calls_share_one_limit(monkeypatch):
+    monkeypatch.setattr("evalmesh._permits._MAX_CONCURRENT", 3)
+    running = set()
+
+    @tool(pure=True, version=1, key=None)
+    async def leaf(number):
+        running.add(number)
+        await asyncio.sleep(0.05)
+        ran.append(len(running))
+        running.remove(number)
+
+    @tool(pure=True, version=1, key=None)
+    async def branch(number):
+        await asyncio.gather(*(leaf(10 * number + it) for it in range(4)))
+
+    async def tree():
+        await asyncio.gather(*map(branch, range(4)))
+
+    asyncio.run(tree())
+    assert len(ran) == 16 and max(ran) <= 3

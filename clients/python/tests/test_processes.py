@@ -265,3 +265,42 @@ def test_a_tool_that_gives_up_on_a_queued_task_is_not_cached(node):
                 assert impatient.answer().id is None
         finally:
             is_free.set()
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_nested_calls_are_recorded_although_the_node_died(mortal, is_edited):
+    @tool(version=1)
+    def text_on_disk(call: Call, name):
+        yield call.read_text(name) + (call.env("SUFFIX") or "")
+
+    @tool(observed=True, version=1, key=None)
+    def paid():
+        ran.append(before := "".join(text_on_disk("before")))
+        if len(ran) == 1:
+            mortal()
+            Path("before").write_text("c" if is_edited else "a")
+        return before + "".join(text_on_disk("after"))
+
+    Path("before").write_text("a")
+    Path("after").write_text("b")
+    assert paid() == "ab"
+    assert (paid(), len(ran)) == (("cb", 2) if is_edited else ("ab", 1))
+    Path("after").write_text("d")
+    assert paid().endswith("d")
+
+
+def test_a_caller_without_a_claim_passes_its_accept_on(fleet, monkeypatch):
+    @tool(observed=True, version=1)
+    def producer():
+        return os.environ["EVALMESH_DATA"]
+
+    @tool(observed=True, version=1, key=None, accept="own")
+    def wary():
+        yield object()
+        yield producer()
+
+    monkeypatch.setenv("EVALMESH_DATA", fleet[0])
+    producer()
+    monkeypatch.setenv("EVALMESH_DATA", fleet[1])
+    with pytest.warns(evalmesh.CacheWarning, match="not cached"):
+        assert list(wary())[1] == fleet[1]

@@ -45,6 +45,7 @@ const COPY: &str = "=copy";
 const PARAMETERS: &str = "=parameters";
 const SECRETS: &str = "=secrets";
 const PROBE: &str = "=probe";
+const DIGEST: &str = "=digest";
 
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
 /// needs the header: it then knows that it was waiting for another one if this node ends.
@@ -125,10 +126,11 @@ impl Calls {
         }
         let permit = Arc::clone(&self.open).try_acquire_owned().map_err(|_| ApiError::Busy)?;
         let (with_items, is_probe) = (asked.stream, asked.env.remove(PROBE).is_some());
+        let digest = asked.env.remove(DIGEST).map(|_| Arc::default());
         let Prepared { tool, arguments, parent, granted, not_taped } =
             self.prepare(asked, parent).await?;
-        let events =
-            tool.call_encoded(arguments, with_items, parent.as_ref().map(|it| it.call.clone()));
+        let caller = parent.as_ref().map(|it| it.call.clone());
+        let events = tool.call_encoded(arguments, with_items, caller, digest.clone());
         let stage = Stage::Waiting { has_items: false };
         let (tally, attachments) = (self.tally.clone(), takes_attachments.then(VecDeque::new));
         let mut open = OpenCall {
@@ -141,6 +143,7 @@ impl Calls {
             tally,
             is_probe,
             not_taped,
+            digest,
             _permit: permit,
         };
         let first = tokio::time::timeout(HEADER_DELAY, open.next()).await.ok().flatten();
@@ -170,7 +173,13 @@ impl Calls {
             return Err(invalid("`dir` and `tape` must be absolute paths"));
         }
         let (mut variables, arguments) = (take(&mut asked.env), take(&mut asked.arguments));
-        let has_own_dir = variables.remove(OWN_DIR).is_some()
+        let own_dir = variables.remove(OWN_DIR);
+        if let (Some(parent), Some(Some(how))) = (&parent, &own_dir)
+            && how == "chosen"
+        {
+            parent.call.depend_on_location();
+        }
+        let has_own_dir = own_dir.is_some()
             || parent.as_ref().is_some_and(|parent| parent.call.dir() != asked.dir);
         let mut foreign = Foreign { has_own_dir, ..self.foreign(asked)? };
         let not_taped = Arc::default();
@@ -311,6 +320,8 @@ struct OpenCall {
     /// Whether the client has another lookup for the same call, whose miss is counted.
     is_probe: bool,
     not_taped: Arc<OnceLock<NotTaped>>,
+    /// That of the answer, if the client wants it.
+    digest: Option<Arc<OnceLock<Digest>>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -371,14 +382,16 @@ impl OpenCall {
             Ok(Called { value, origin, id }) => {
                 let (origin, id) = (origin_name(origin), id.map(|id| id.to_string()));
                 let not_taped = self.not_taped.get().map(|it| it.why.clone());
-                let Some(pending) = &mut self.attachments else {
-                    let (value, attachments) = (value.tagged(), Vec::new());
-                    return http::event("end", &End { value, origin, id, attachments, not_taped });
+                let digest = self.digest.as_ref().and_then(|it| it.get()).map(Digest::to_string);
+                let (value, attachments) = match &mut self.attachments {
+                    Some(pending) => {
+                        let (value, attached) = value.tagged_with_attachments();
+                        pending.extend(attached);
+                        (value, pending.iter().map(Bytes::len).collect())
+                    }
+                    None => (value.tagged(), Vec::new()),
                 };
-                let (value, attached) = value.tagged_with_attachments();
-                let attachments = attached.iter().map(Bytes::len).collect();
-                pending.extend(attached);
-                http::event("end", &End { value, origin, id, attachments, not_taped })
+                http::event("end", &End { value, origin, id, attachments, not_taped, digest })
             }
             Err(ToolFailure::Tool(error)) => {
                 http::event("end", &BTreeMap::from([("failure", error.tagged())]))
@@ -400,6 +413,8 @@ struct End {
     attachments: Vec<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     not_taped: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    digest: Option<String>,
 }
 
 pub(super) fn origin_name(origin: Origin) -> &'static str {

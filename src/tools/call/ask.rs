@@ -10,6 +10,7 @@ use crate::error::{EvalError, Refusal};
 use crate::eval::Origin;
 use crate::id::Digest;
 use crate::memo::dependency::{Dependency, WORKSPACE_LOCATION};
+use crate::placement::Place;
 use crate::record::RootKind;
 use crate::reply::Reply;
 use crate::request::{Accept, Class};
@@ -41,7 +42,10 @@ impl<A, T, E> Tool<A, T, E> {
             _ => Arc::clone(&call.workspace),
         };
         let variant = self.variant.as_ref().map(|it| call.running.variant_for(it));
-        Ok(Self { host, workspace, variant, callers: call.callers.clone(), ..self.clone() })
+        // It would wait for a job that its callers may have taken.
+        let shares_job = self.place == Place::Anywhere && call.callers.has_job;
+        let place = if shares_job { Place::Here } else { self.place };
+        Ok(Self { host, workspace, variant, place, callers: call.callers.clone(), ..self.clone() })
     }
 
     /// Whether this tool would use one of its answers on other nodes too.
@@ -130,9 +134,12 @@ impl Call {
         if always_runs || is_stored_elsewhere {
             self.prevent_recording();
         }
-        if has_own_dir
-            && variant.and_then(|it| it.workspace.own_dir()) != Some(tool.workspace.root())
-        {
+        // Another program says itself if it has chosen an equal directory.
+        let has_dir_of = |it: &variants::Variant| {
+            it.workspace.own_dir() == Some(tool.workspace.root())
+                && (self.workspace.is_foreign() || Arc::ptr_eq(&it.workspace, &tool.workspace))
+        };
+        if has_own_dir && !variant.is_some_and(has_dir_of) {
             // This tool has chosen the directory, in a way that may not move with its own.
             self.depend_on_location();
         }
@@ -194,7 +201,8 @@ impl Call {
         }
     }
 
-    fn depend_on_location(&self) {
+    /// Makes the result valid only in this very directory.
+    pub(crate) fn depend_on_location(&self) {
         let (dependency, fingerprint) = self.workspace.location();
         self.tracked().insert(dependency, fingerprint);
     }

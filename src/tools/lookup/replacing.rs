@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::Asked;
+use crate::cassette::cutoffs::Group;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::dependency::Dependency;
@@ -25,6 +26,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// Retracts the results of a call for its inputs as they are now. Returns whether this node has
     /// found any.
     pub(in crate::tools) async fn forget_results(&self, asked: &Asked) -> Result<bool, EvalError> {
+        // What a run under way will have read is known only at its end.
+        drop(Box::pin(self.find_to_replace(asked)).await?);
         let mut has_retracted = false;
         let mut inputs = BTreeSet::new();
         let mut last = asked.first.clone();
@@ -42,6 +45,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             has_retracted = true;
         }
         inputs.extend(self.current_inputs(&last).await?);
+        if last.id == asked.first.id {
+            // Whoever knows which inputs the call has may be away, or still be running it.
+            inputs.insert(Group::ALL_INPUTS);
+        }
         // A client that cannot commit the result of a refresh forgets with that policy.
         let plan = self.host.plan_if(false);
         let are_replaced = plan.records && !plan.reads_cache;

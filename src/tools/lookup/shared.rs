@@ -119,25 +119,43 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         &self,
         asked: &Asked,
     ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
-        let (question, old) = self.find(asked).await?;
+        let (mut question, mut old) = self.find(asked).await?;
         if !self.is_paid() {
             return Ok((question, old));
         }
-        // A run that adds a dependency would end beyond what a lookup walks, so it starts anew.
-        if question.lists.len() + 1 >= MAX_CHAIN_LEN {
-            return Ok((asked.first.clone(), old));
+        for _ in 0..MAX_CHAIN_LEN {
+            // A run that adds a dependency would end beyond what a lookup walks, so it starts anew.
+            if question.lists.len() + 1 >= MAX_CHAIN_LEN {
+                return Ok((asked.first.clone(), old));
+            }
+            if !self.await_newer(&question, old.as_ref().ok()).await? {
+                break;
+            }
+            // A new list leads to another question, which may have a run of its own.
+            let awaited = question.id;
+            (question, old) = self.find(asked).await?;
+            if question.id == awaited {
+                break;
+            }
         }
-        let not_before = match &old {
-            Ok(old) if old.question.id == question.id => self.host.time_after(&old.answer).await?,
+        Ok((question, old))
+    }
+
+    /// Waits for a run of a question on any node. Returns whether there is an answer after `old`.
+    async fn await_newer(&self, question: &Question, old: Option<&Hit>) -> Result<bool, EvalError> {
+        let not_before = match old {
+            Some(old) if old.question.id == question.id => {
+                self.host.time_after(&old.answer).await?
+            }
             _ => 0,
         };
         let terms = Terms { is_paid: true, not_before, ..Terms::default() };
         match answer_or_turn(self.host.lookup_or_claim(question.request.clone(), terms).await)? {
-            Ok(_) => return self.find(asked).await,
+            Ok(_) => return Ok(true),
             Err(Turn::Ours(claim)) => claim.abandon("nobody waits for a refresh").await,
             Err(_) => {}
         }
-        Ok((question, old))
+        Ok(false)
     }
 
     /// Follows the chain of questions to a usable reply, or to the turn to compute one.
@@ -168,6 +186,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 }
                 let next = self.next_question(&question, list).await?;
                 (question, not_before) = (next.after(question.id, &answer.reply), 0);
+                continue;
+            }
+            if self.is_of_retracted_run(&answer).await? {
                 continue;
             }
             let hit = Hit { question: question.clone(), answer };
@@ -229,6 +250,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let (replaced, question) = (Some(old.key()), old.question);
         let anew = question.request.clone().answer_from(AnswerFrom::ComputedOnly);
         let turn = match answer_or_turn(self.host.lookup_or_claim(anew, Terms::default()).await)? {
+            Ok(answer) if self.is_of_retracted_run(&answer).await? => Turn::Abandoned,
             Ok(answer) if Dependency::decode_list(&answer.reply).is_none() => {
                 return Ok(Found::Hit(Hit { question, answer }));
             }

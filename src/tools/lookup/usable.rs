@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::try_join_all;
 use serde::Serialize;
 
 use super::{Asked, Hit};
@@ -15,6 +16,9 @@ use crate::tools::nested::{UsedAnswer, UsedAnswers};
 
 const FROM_THE_FUTURE: &str = "runs again, because an answer with a `max_age` is dated in \
     the future; `evalmesh doctor` names the members whose clocks differ";
+
+/// How many nested answers are looked up at a time. Each may be a round trip to a peer.
+const CHECKS_AT_ONCE: usize = 8;
 
 /// What a lookup finds out about a recorded reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +54,15 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
     ) -> Result<bool, EvalError> {
         self.is_usable(&Hit { question: asked.first.clone(), answer: answer.clone() }, asked).await
+    }
+
+    /// Whether it comes from a run that this caller has joined, and that was retracted meanwhile.
+    pub(super) async fn is_of_retracted_run(&self, answer: &Answer) -> Result<bool, EvalError> {
+        if answer.origin != Origin::Computed || !answer.recorded {
+            return Ok(false);
+        }
+        let current = Box::pin(self.host.record_of(answer.id)).await?;
+        Ok(current.is_none_or(|record| record.answer() != answer.reply.answer()))
     }
 
     pub(super) async fn judge(&self, hit: &Hit, asked: &Asked) -> Result<Verdict, EvalError> {
@@ -121,11 +134,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let inherit =
                 |it: UsedAnswer| UsedAnswer { accept: it.accept.or(of_caller.clone()), ..it };
             let answers = lists.into_iter().chain(used.answers).map(inherit);
-            for answer in answers.filter(|answer| seen.insert(answer.clone())) {
-                let accept = answer.accept.clone();
-                match self.same_answer(answer, now).await? {
-                    Some(reply) => pending.push((UsedAnswers::of(&reply), accept)),
-                    None => return Ok(Verdict::Outdated),
+            let unseen: Vec<_> = answers.filter(|answer| seen.insert(answer.clone())).collect();
+            for batch in unseen.chunks(CHECKS_AT_ONCE) {
+                let checks = batch.iter().map(|answer| self.same_answer(answer.clone(), now));
+                let replies = try_join_all(checks).await?;
+                for (answer, reply) in batch.iter().zip(replies) {
+                    let Some(reply) = reply else { return Ok(Verdict::Outdated) };
+                    pending.push((UsedAnswers::of(&reply), answer.accept.clone()));
                 }
             }
         }

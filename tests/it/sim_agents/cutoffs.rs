@@ -257,3 +257,66 @@ fn a_cutoff_covers_a_run_that_is_under_way() {
         assert_eq!(on(&fleet, 1, async |node| slow(node, 4).await).await, 3);
     });
 }
+
+/// Looks for `config`, and gives `now` after half a minute.
+fn slow(node: &Host, now: u32) -> Tool<(), u32, ToolError> {
+    let read = move |call: Call, (): ()| async move {
+        call.exists("config").await?;
+        tokio::time::sleep(30 * SECOND).await;
+        Ok(now)
+    };
+    node.tool("slow", 1, read).observed().key(&())
+}
+
+fn start_slow(fleet: &Fleet, index: usize, now: u32) -> sim::Agent<u32> {
+    let call =
+        move |node| async move { slow(&node, now).call(&()).await.expect("an answer").value };
+    fleet.spawn(index, call)
+}
+
+#[test]
+fn a_later_call_does_not_join_a_retracted_run() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        start_slow(&fleet, 1, 1).join().await;
+        write(&fleet, 1, "config", "");
+        let retracted = start_slow(&fleet, 1, 2);
+        fleet.sleep(5 * SECOND).await;
+        on(&fleet, 0, forget_config).await;
+        assert_eq!([start_slow(&fleet, 1, 3).join().await, retracted.join().await], [3, 2]);
+    });
+}
+
+#[test]
+fn forgetting_reaches_a_first_run_on_another_node() {
+    for is_apart in [false, true] {
+        sim::fleet(2).seeds(2).run(async |fleet| {
+            let first = start_slow(&fleet, 1, 1);
+            fleet.sleep(5 * SECOND).await;
+            if is_apart {
+                fleet.partition(&[0], &[1]);
+            }
+            on(&fleet, 0, async |node| slow(&node, 0).forget(&()).await.unwrap()).await;
+            fleet.heal();
+            assert_eq!([first.join().await, start_slow(&fleet, 1, 2).join().await], [1, 2]);
+        });
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_a_fleet_retracts_a_run_by_its_path() {
+    let node = Host::from(evalmesh::Node::builder().start().unwrap());
+    let forgetter = node.clone();
+    let tool = node.tool("forgotten", 1, move |call: Call, (): ()| {
+        let node = forgetter.clone();
+        async move {
+            call.exists("config").await?;
+            // Longer than recording takes.
+            tokio::time::sleep(SECOND / 2).await;
+            forget_config(node).await;
+            Ok::<_, ToolError>(())
+        }
+    });
+    let tool = tool.key(&());
+    tool.call(&()).await.unwrap();
+    assert!(tool.lookup(&()).await.is_err());
+}

@@ -1,8 +1,9 @@
-//! A call that only one peer may run.
+//! Calls that are placed on a peer, or wait for a job.
 
-use evalmesh::Host;
 use evalmesh::placement::Place;
 use evalmesh::sim::{self, Agent, Fleet};
+use evalmesh::{Call, Host, ToolError};
+use futures::StreamExt;
 
 use super::{SECOND, model};
 
@@ -24,6 +25,8 @@ async fn place_call(fleet: &Fleet) -> Agent<bool> {
 fn it_outlasts_a_short_break_of_the_link() {
     for begins in [SECOND / 2, 3 * SECOND / 2, 5 * SECOND / 2] {
         sim::fleet(2).seeds(3).run(async |fleet| {
+            // The nodes doze, so that the clocks of their loops fall behind.
+            fleet.sleep(100 * SECOND).await;
             let call = place_call(&fleet).await;
             fleet.sleep(begins).await;
             fleet.partition(&[0], &[1]);
@@ -42,5 +45,20 @@ fn it_fails_if_the_peer_stays_away() {
         fleet.sleep(2 * SECOND).await;
         fleet.crash(1);
         assert!(!call.join().await);
+    });
+}
+
+#[test]
+fn a_nested_call_uses_the_job_of_its_caller() {
+    sim::fleet(1).configure(|_, node| node.jobs(2)).seeds(1).run(async |fleet| {
+        let agent = fleet.spawn(0, async |node: Host| {
+            let inner = model(&node).place(Place::Anywhere);
+            let outer = node.tool("outer", 1, move |call: Call, prompt| {
+                let inner = inner.clone();
+                async move { call.ask(&inner, &prompt).await.map(drop).map_err(ToolError::from) }
+            });
+            outer.key(&()).map(0..4).all(async |result| result.is_ok()).await
+        });
+        assert!(agent.join().await);
     });
 }

@@ -68,6 +68,8 @@ class Request(NamedTuple):
     """The path of the checkout, if the code has it. The key has not."""
     classes: list[type]
     """The classes of arguments whose code is in the key."""
+    has_decimals: bool
+    """Whether the context of `decimal` is in the key."""
 
 
 class Misfit(Error):
@@ -114,6 +116,7 @@ class Definition:
         # A random name of the function with the values that it has captured.
         self.copy = os.urandom(16).hex()
         self._is_new = True
+        self._has_derived_dir = False
         # Its options, if a running tool has derived it. Only tools of the same run see them.
         self._derived: _variants.Variant | None = None
         self._hints: dict[str, Any] | None = None
@@ -178,9 +181,10 @@ class Definition:
         if self.variant and options.keys() == {"sample"}:
             variant.sample_of = weakref.ref(self.variant)
         if self._is_new or not run or (self.variant and self.variant.defined_in() is run):
-            other.variant = variant
+            other.variant, other._has_derived_dir = variant, False
         else:
             other._derived = variant
+            other._has_derived_dir |= "dir" in options
         if run and "dir" in options and not os.path.isabs(options["dir"]):
             # No lookup would notice if the running tool got another current directory.
             other.variant = None
@@ -189,7 +193,7 @@ class Definition:
     def derived_dir(self) -> str | None:
         """Its directory, if a running tool has given it that."""
         own: str | None = self.options.get("dir")
-        return None if self.variant and self.variant.settings.get("dir") == own else own
+        return own if self._has_derived_dir or not self.variant else None
 
     def is_derived_to_run(self) -> bool:
         """Whether a running tool has given it a policy of its own that reads no cache."""
@@ -230,9 +234,11 @@ class Definition:
             body["keys"] = [*body["keys"], {"@classes": sorted(it.text(is_taped) for it in codes)}]
         if code:
             codes.append(code)
+        has_decimals = False
         if codes:
             self._check_code(body, codes, is_taped)
             if any(it.has_decimals for it in codes) or decimal.Decimal in map(type, objects):
+                has_decimals = True
                 _add_decimal_context(body)
         if self.identity.given.keeps_keys and self.identity.given.is_memoised:
             self._warn_of_numbered_enums(objects)
@@ -243,7 +249,7 @@ class Definition:
         if objects and self.identity.given.is_memoised:
             self._add_hidden_state(body, values, objects, classes, is_taped)
         root = self.identity.home.root if any(it.has_root for it in codes) else None
-        return Request(body, root, list(classes))
+        return Request(body, root, list(classes), has_decimals)
 
     def _check_code(self, body: dict[str, Any], codes: list[Code], is_taped: bool) -> None:
         unfollowed = [name for it in codes for name in it.unfollowed]

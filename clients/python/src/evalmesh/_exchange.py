@@ -7,37 +7,38 @@ import contextlib
 import contextvars
 import os
 import time
-import weakref
 from typing import TYPE_CHECKING, Any
 
-from . import _abandoned, _former, _http, _inputs, _models, _node, _results, _resume, _variants
+from . import (
+    _abandoned,
+    _former,
+    _http,
+    _inputs,
+    _models,
+    _nested,
+    _node,
+    _permits,
+    _results,
+    _resume,
+    _variants,
+)
 from ._call import Call, read_locally
-from ._definition import Answer, Definition, Misfit, with_environment
+from ._definition import Answer, Definition, Misfit
 from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
 from ._http import Connection, finish
 from ._values import to_json
 
 if TYPE_CHECKING:
-    import asyncio
-
     from typing_extensions import Self
 
-# Each open call takes up to two sockets, and a process often may have only 1,024.
-_MAX_CONCURRENT = 200
-_permits: "weakref.WeakValueDictionary[object, asyncio.Semaphore]" = weakref.WeakValueDictionary()
 # Tells the node for which calls the policy "once" decides together.
 _RUN = os.urandom(8).hex()
-_UNKNOWN = "which is defined while it runs, so its answer is not reused; define both beforehand"
 _FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew"
 _LOCAL_CLASS = (
     "with an instance of a class that is defined in a function, so its answer is not reused; "
     "define the class at the top of a module"
 )
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
-_AMBIGUOUS = (
-    "and several different tools have that name, so its answers are not reused by other "
-    "processes, and a switch between them is not noticed; give them different names"
-)
 
 
 def _mentions(data: Any, text: str) -> bool:
@@ -60,6 +61,7 @@ class Exchange:
     # Whether this side has abandoned the claim, while the node is still there.
     _has_given_up = False
     _watch: _resume.Watch | None = None
+    _made: _nested.Made | None = None
 
     def __init__(
         self, tool: Definition, args: tuple[Any, ...], kwargs: dict[str, Any], blocking: bool
@@ -83,7 +85,8 @@ class Exchange:
         self._parent = parent if parent and not parent.is_closed else None
         try:
             is_taped = bool(self._parent and self._parent._is_taped())
-            self.request, self._root, self._classes = tool.request(args, kwargs, is_taped)
+            self._asked = tool.request(args, kwargs, is_taped)
+            self.request, self._root = self._asked.body, self._asked.root
         except BaseException:
             if self._parent:
                 self._parent._is_volatile = True
@@ -93,8 +96,12 @@ class Exchange:
             self.request["tape"] = self._parent._tape()
         # Other tasks run during the lookup, but not before the first `await` of a plain coroutine.
         self._snapshot = tool.snapshot(args, kwargs) if self.is_memoised and not blocking else None
-        self._has_own_dir = "dir" in self.request
-        if not self._has_own_dir:
+        # As its lookup finds it. What the function makes of it is part of its code.
+        self._decimals = _inputs.value(_inputs.DECIMALS, tool.identity.home)
+        self._inherited: dict[str, Any] = {}
+        if parent := self._parent:
+            self._inherited = _nested.inherited(self.request, parent.request | parent._inherited)
+        if "dir" not in self.request:
             self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
         self.began, self._variant = _variants.next_number(), tool.variant
         if self._parent:
@@ -107,6 +114,7 @@ class Exchange:
         # What another node must be told if this one is lost.
         self._reads: list[tuple[dict[str, Any], Any]] = []
         self._items: list[Any] = []
+        self._calls: list[_nested.Made] = []
         self._policy = self.request.get("policy")
 
     def __enter__(self) -> "Self":
@@ -119,15 +127,13 @@ class Exchange:
         self.is_closed = True
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True
+        if self._parent and self._parent.is_memoised and self._made:
+            self._parent._calls.append(self._made)
         if self._parent:
             self._parent._open_children.discard(self)
 
-    def permits(self) -> "asyncio.Semaphore":
-        """Limits concurrent calls. Those of one parent have their own limit, against deadlocks."""
-        import asyncio
-
-        key = (asyncio.get_running_loop(), self._parent)
-        return _permits.setdefault(key, asyncio.Semaphore(_MAX_CONCURRENT))
+    def permit(self) -> contextlib.AbstractAsyncContextManager[None]:
+        return _permits.permit(self._parent)
 
     def _hang_up(self) -> None:
         """Abandons the claim, if there is one."""
@@ -143,10 +149,16 @@ class Exchange:
             body["run"] = _RUN
         env = {name: self._variable(name) for name in tuple(self.tool.variables)}
         if is_resumed:
-            env["=resumed"] = "yes"
-        elif self._parent and (claim := self._parent._claim):
-            body["parent"] = claim[1]
-            env |= self._as_nested(self._parent)
+            env |= {"=resumed": "yes", "=digest": "yes"}
+        elif (parent := self._parent) and (parent._claim or parent._is_lost):
+            env |= _nested.describe(
+                self.tool, self._variant, parent.tool, parent, parent._is_taped()
+            )
+            if claim := parent._claim:
+                body["parent"] = claim[1]
+        if "parent" not in body:
+            # The node passes these on only from a caller that has its claim.
+            body |= self._inherited
         # A call with two lookups counts as one miss at most: that of its last lookup, or its run.
         may_run = self._policy not in ("replay", "once")
         if self._is_former if may_run else self._former_request():
@@ -162,35 +174,9 @@ class Exchange:
         return _models.secrets({k: v for k, v in given.items() if k not in self.tool.keyed})
 
     def _variable(self, name: str) -> str | None:
-        """The value of a variable, or the definitions of the tools with a name."""
-        if not name.startswith(_variants.TOOL_PREFIX):
-            return _inputs.value(name, self.tool.identity.home)
-        variants = _variants.visible(name.removeprefix(_variants.TOOL_PREFIX), self.tool.variant)
-        described = _variants.descriptions(variants, self._is_taped())
-        return to_json([with_environment(it) for it in described])
-
-    def _as_nested(self, parent: "Exchange") -> dict[str, str | None]:
-        """What the lookup of the outer tool will find of this one."""
-        told: dict[str, str | None] = {"=dir": "own"} if self._has_own_dir else {}
-        own, outer = self._variant, parent.tool
-        found = _variants.visible(self.tool.name, outer.variant)
-        found = [it for it in found if not it.original(parent)]
-        is_taped = parent._is_taped()
-        others, described = _variants.descriptions(found, is_taped), own and own.describe(is_taped)
-        # A tool that the run has defined is as good as an equal one from the same line of code.
-        pairs = zip(found, others, strict=False)
-        if (
-            own
-            and described
-            and any((it.site, other) == (own.site, described) for it, other in pairs)
-        ):
-            told["=variant"] = to_json(with_environment(described))
-            told[_variants.TOOL_PREFIX + self.tool.name] = to_json([*map(with_environment, others)])
-            if any(other != described for other in others):
-                outer.warn_about(self.tool, _AMBIGUOUS)
-        else:
-            outer.warn_about(self.tool, _UNKNOWN)
-        return told
+        if name == _inputs.DECIMALS:
+            return self._decimals
+        return _nested.variable(name, self.tool, self._is_taped())
 
     async def _event(self) -> tuple[str, Any]:
         """The next `item`, `claim` or `end`. Sends the request first, if necessary."""
@@ -214,18 +200,23 @@ class Exchange:
                 raise Error(f"the producer of the stream `{self.tool.name}` has failed")
             elif name == "claim" and self._response:
                 self._claim = (self._response.address, data["claim"])
+            elif name == "end" and self._made:
+                self._made.digest = data.get("digest")
             if name in ("item", "claim", "end"):
                 return name, data
 
     async def _open(self) -> Connection:
+        body = self._body()
+        self._made = _nested.Made(body)
         try:
-            return await _node.post("/v1/calls", self._body(), self._blocking)
+            return await _node.post("/v1/calls", body, self._blocking)
         except Error as error:
-            if error.kind != "not_found" or not self._parent:
+            if error.kind != "not_found" or not self._parent or "parent" not in body:
                 raise
         # The node no longer has the claim of the enclosing call.
-        parent, self._parent = self._parent, None
-        parent._is_volatile = True
+        parent = self._parent
+        if parent._claim and parent._claim[1] == body["parent"]:
+            parent._claim, parent._is_lost = None, True
         if parent._process != self._process:
             # A forked worker has outlived that call, whose directory and tape no longer apply.
             parent.is_closed = True
@@ -256,7 +247,9 @@ class Exchange:
         asked = [inner.request["arguments"], inner.tool.derived_dir()]
         if self._root and _mentions(asked, self._root):
             await self._track_variable(_inputs.CHECKOUT, inner._blocking)
-        for kind in inner._classes:
+        if inner._asked.has_decimals:
+            await self._track_variable(_inputs.DECIMALS, inner._blocking)
+        for kind in inner._asked.classes:
             if name := _inputs.name_of(kind):
                 await self._track_variable(name, inner._blocking)
             elif self.tool.identity.given.version is not None:
@@ -264,7 +257,7 @@ class Exchange:
                 self.tool.warn_about(inner.tool, _LOCAL_CLASS)
 
     async def _track_variable(self, name: str, blocking: bool) -> None:
-        read = {"kind": "env", "name": name, "value": _inputs.value(name, self.tool.identity.home)}
+        read = {"kind": "env", "name": name, "value": self._variable(name)}
         if (read, None) not in self._reads:
             self.tool.variables.add(name)
             self._reads.append((read, None))
@@ -298,7 +291,7 @@ class Exchange:
         request, response, claim, parent = self.request, self._response, self._claim, self._parent
         # It has no parent, since a nested call that fails keeps that from being cached.
         self.request, self._response, self._claim, self._parent = former, None, None, None
-        self._is_former, items = True, None
+        self._is_former, items, made = True, None, self._made
         try:
             with contextlib.suppress(Missing, Misfit):
                 items = await self._look_up()
@@ -307,7 +300,7 @@ class Exchange:
             if not items and not self.answer:
                 self._hang_up()
                 self.request, self._response, self._claim = request, response, claim
-                self._is_former, items = False, None
+                self._is_former, items, self._made = False, None, made
         if items is not None and response:
             response.close()
         if items is not None and parent:
@@ -534,8 +527,8 @@ class Exchange:
             return await self._commit(data)
         except Unavailable:
             self._hang_up()
-            if self._has_children:
-                raise
+            if self.began < _variants.last_fork():
+                raise  # Only the lost node knew which tools a child process has asked.
         if self._watch and (resumed := self._watch.end()):
             resumed.set_blocking(self._blocking)
             self._response = resumed
@@ -549,6 +542,10 @@ class Exchange:
         for read, value in self._reads:
             outcome = await self._tell("read", read, self._blocking)
             self._is_volatile |= outcome is None or outcome.get("value") != value
+        for made in self._calls:
+            if self._claim and not self._is_volatile:
+                is_same = await made.repeat(self._claim, self._variable, self._blocking)
+                self._is_volatile |= not is_same
         for item in self._items:
             await self._tell("items", {"items": [item]}, self._blocking)
         return await self._commit(data)

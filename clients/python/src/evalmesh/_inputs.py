@@ -3,6 +3,7 @@
 Other clients find these unset, so they do not use an answer that depends on one.
 """
 
+import decimal
 import hashlib
 import os
 import sys
@@ -15,6 +16,7 @@ from ._walk import Walk, Way
 # A result that only Python can read depends on it.
 PYTHON = "the caller is Python"
 CHECKOUT = "the path of the checkout"
+DECIMALS = "the precision and rounding of decimals"
 # Stands for the content of a wasm module, whose path follows.
 MODULE = "the module "
 # Stands for the code of a class, such as that of an argument of a nested call.
@@ -26,6 +28,9 @@ def value(name: str, home: Home) -> str | None:
     """`home` is that of the tool."""
     if name == CHECKOUT:
         return home.root
+    if name == DECIMALS:
+        context = decimal.getcontext()
+        return f"{context.prec} {context.rounding}"
     if name == PYTHON:
         return "yes"
     if name.startswith(MODULE):

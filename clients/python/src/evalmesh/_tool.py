@@ -181,7 +181,7 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
 
 async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
     with Exchange(tool, args, kwargs, blocking=False) as exchange:
-        async with exchange.permits():
+        async with exchange.permit():
             await exchange.look_up()
             if exchange.answer:
                 return exchange.answer

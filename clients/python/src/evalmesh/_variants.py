@@ -49,6 +49,7 @@ current: contextvars.ContextVar[Any] = contextvars.ContextVar("call", default=No
 _by_name: "dict[str, weakref.WeakSet[Variant]]" = {}
 _started: "weakref.WeakSet[Run]" = weakref.WeakSet()
 _numbers = itertools.count()
+_last_fork = -1
 # Reentrant, because a finalizer may define a tool.
 _lock = threading.RLock()
 
@@ -58,8 +59,18 @@ def _renew_lock() -> None:
     _lock = threading.RLock()
 
 
+def _note_fork() -> None:
+    global _last_fork
+    _last_fork = next_number()
+
+
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_renew_lock)
+    os.register_at_fork(before=_note_fork, after_in_child=_renew_lock)
+
+
+def last_fork() -> int:
+    """What `next_number` gave when this process last forked."""
+    return _last_fork
 
 
 def next_number() -> int:

@@ -99,7 +99,12 @@ impl Retraction {
         let is_forced = is_own(second) && second.tool == self.tool;
         let has_own_key =
             self.is_ambiguous && !first.inner.is_empty() && (is_own(first) || is_own(second));
-        is_forced || has_own_key || (self.covers(first) && second.run >= Some(self.runs.start))
+        let is_retracted = match self.reach {
+            // Not knowing the call's inputs, it may have retracted the answers for all.
+            Reach::Current { is_certain: false, .. } => self.is_of_earlier_run(first),
+            _ => self.covers(first),
+        };
+        is_forced || has_own_key || (is_retracted && second.run >= Some(self.runs.start))
     }
 
     fn covers(&self, made: &Made) -> bool {
@@ -108,8 +113,11 @@ impl Retraction {
             Reach::Inputs(file) => made.any_file() == file.as_ref(),
             Reach::Current { file, .. } => made.any_file().is_none_or(|it| it == file),
         };
-        is_reached
-            && (made.tool, made.version, made.prompt) == (self.tool, self.version, PROMPT)
+        is_reached && self.is_of_earlier_run(made)
+    }
+
+    fn is_of_earlier_run(&self, made: &Made) -> bool {
+        (made.tool, made.version, made.prompt) == (self.tool, self.version, PROMPT)
             && made.run.is_some_and(|run| run < self.runs.start)
     }
 }

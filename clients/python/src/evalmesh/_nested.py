@@ -1,0 +1,84 @@
+"""What the node is told about the tools that ask each other. It travels among the variables."""
+
+import dataclasses
+from collections.abc import Callable
+from typing import Any
+
+from . import _http, _inputs, _variants
+from ._definition import Definition, with_environment
+from ._values import to_json
+from ._variants import TOOL_PREFIX, Run, Variant
+
+_UNKNOWN = "which is defined while it runs, so its answer is not reused; define both beforehand"
+_AMBIGUOUS = (
+    "and several different tools have that name, so its answers are not reused by other "
+    "processes, and a switch between them is not noticed; give them different names"
+)
+
+
+def variable(name: str, tool: Definition, is_taped: bool) -> str | None:
+    """The value of a variable, or the definitions of the tools with a name."""
+    if not name.startswith(TOOL_PREFIX):
+        return _inputs.value(name, tool.identity.home)
+    variants = _variants.visible(name.removeprefix(TOOL_PREFIX), tool.variant)
+    return to_json([with_environment(it) for it in _variants.descriptions(variants, is_taped)])
+
+
+def describe(
+    inner: Definition, own: Variant | None, outer: Definition, run: Run, is_taped: bool
+) -> dict[str, str | None]:
+    """What the lookup of the outer tool will find of the inner one, which its `run` asks."""
+    told: dict[str, str | None] = {"=digest": "yes"}
+    if "dir" in inner.options:
+        told["=dir"] = "chosen" if inner.derived_dir() else "own"
+    found = [it for it in _variants.visible(inner.name, outer.variant) if not it.original(run)]
+    others, described = _variants.descriptions(found, is_taped), own and own.describe(is_taped)
+    # A tool that the run has defined is as good as an equal one from the same line of code.
+    pairs = zip(found, others, strict=False)
+    if own and described and any((it.site, other) == (own.site, described) for it, other in pairs):
+        told["=variant"] = to_json(with_environment(described))
+        told[TOOL_PREFIX + inner.name] = to_json([*map(with_environment, others)])
+        if any(other != described for other in others):
+            outer.warn_about(inner, _AMBIGUOUS)
+    else:
+        outer.warn_about(inner, _UNKNOWN)
+    return told
+
+
+def inherited(request: dict[str, Any], outer: dict[str, Any]) -> dict[str, Any]:
+    """The settings that a nested call takes from its caller."""
+    settings = {}
+    # All members would be more than the node's own setting may allow.
+    if not request.get("accept") and outer.get("accept") not in (None, "members"):
+        settings["accept"] = outer["accept"]
+    if "dir" not in request and outer.get("strict"):
+        settings["strict"] = True
+    return settings
+
+
+@dataclasses.dataclass
+class Made:
+    """A nested call, kept in case the node ends before its caller does."""
+
+    body: dict[str, Any]
+    digest: str | None = None
+
+    async def repeat(
+        self, claim: tuple[_http.Address, str], value: Callable[[str], str | None], blocking: bool
+    ) -> bool:
+        """Makes the caller's new claim depend on it. Returns whether its answer is the same."""
+        if not self.digest or self.body.get("policy") in ("write-only", "disabled"):
+            return False
+        address, parent = claim
+        body = self.body.copy()
+        body |= {"parent": parent, "policy": "replay", "stream": False}
+        while True:
+            response = await _http.post(address, "/v1/calls", body, blocking)
+            try:
+                name, data = await response.event()
+                await response.drain()
+            finally:
+                response.close()
+            if name != "env":
+                return name == "end" and data.get("digest") == self.digest
+            body["env"] |= {it: value(it) for it in data["names"]}
