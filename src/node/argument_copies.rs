@@ -29,7 +29,7 @@ type Slot = [u8; SLOT_BYTES];
 pub(crate) enum ArgumentCopies {
     File(PathBuf),
     /// The slots of a node without a directory, by their offsets.
-    Memory(Arc<Mutex<BTreeMap<u64, Slot>>>),
+    Memory(Arc<Mutex<BTreeMap<u64, Box<Slot>>>>),
 }
 
 impl Default for ArgumentCopies {
@@ -87,7 +87,7 @@ impl ArgumentCopies {
 
     fn read(&self, offset: u64) -> Option<Slot> {
         match self {
-            Self::Memory(slots) => slots.lock().ok()?.get(&offset).copied(),
+            Self::Memory(slots) => slots.lock().ok()?.get(&offset).map(|slot| **slot),
             Self::File(path) => {
                 let (mut file, mut slot) = (File::open(path).ok()?, [0; SLOT_BYTES]);
                 file.seek(SeekFrom::Start(offset)).and_then(|_| file.read_exact(&mut slot)).ok()?;
@@ -99,7 +99,10 @@ impl ArgumentCopies {
     fn write(&self, offset: u64, slot: &Slot) {
         match self {
             Self::Memory(slots) => {
-                slots.lock().unwrap_or_else(PoisonError::into_inner).insert(offset, *slot);
+                slots
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert(offset, Box::new(*slot));
             }
             Self::File(path) => {
                 let mut options = crate::private_files::options();

@@ -120,7 +120,9 @@ impl Redaction {
     /// The configured secrets, and the values of secret variables that a text of this length may
     /// contain.
     fn known(&self, max_len: usize) -> Vec<Known> {
-        let variables = std::env::vars_os().filter_map(|(name, value)| {
+        // Reading the environment copies all of it.
+        let variables = (max_len >= MIN_SECRET_LEN).then(std::env::vars_os);
+        let variables = variables.into_iter().flatten().filter_map(|(name, value)| {
             let may_occur = (MIN_SECRET_LEN..=max_len).contains(&value.len());
             if !may_occur || !self.is_secret_name(name.to_str()?) {
                 return None;

@@ -22,7 +22,7 @@ use super::{Node, NodeBuilder, StartError, control, spawn};
 use crate::cassette::SteppedRecorder;
 use crate::evaluator::Evaluator;
 use crate::id::NodeId;
-use crate::identity::{Ed25519, Identity, MemoVerifier, Signer};
+use crate::identity::{Identity, Signer, Verifier};
 use crate::ledger::Storage;
 use crate::membership::Grant;
 
@@ -31,7 +31,7 @@ pub(crate) struct Parts {
     pub(crate) name: String,
     pub(crate) identity: Identity,
     pub(crate) signer: Arc<dyn Signer>,
-    pub(crate) verifier: Arc<MemoVerifier<Ed25519>>,
+    pub(crate) verifier: Arc<dyn Verifier>,
     pub(crate) founder: NodeId,
     pub(crate) grants: Vec<Grant>,
     pub(crate) storage: Arc<dyn Storage>,

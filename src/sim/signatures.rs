@@ -12,13 +12,6 @@ use crate::identity::{Ed25519, Identity, MemoVerifier, Signature, Signer, Verifi
 #[derive(Debug, Clone, Default)]
 pub(super) struct SignatureCache(Arc<MemoVerifier<Ed25519>>);
 
-#[cfg(feature = "node")]
-impl SignatureCache {
-    pub(super) fn verifier(&self) -> Arc<MemoVerifier<Ed25519>> {
-        Arc::clone(&self.0)
-    }
-}
-
 impl Verifier for SignatureCache {
     fn verify(&self, node: NodeId, message: &[u8], signature: &Signature) -> bool {
         self.0.verify(node, message, signature)
@@ -35,11 +28,6 @@ pub(super) struct Key {
 impl Key {
     pub(super) fn new(seed: [u8; 32], cache: &SignatureCache) -> Self {
         Self { identity: Identity::from_seed(seed), cache: cache.clone() }
-    }
-
-    #[cfg(feature = "node")]
-    pub(super) fn identity(&self) -> &Identity {
-        &self.identity
     }
 
     /// The secret key.

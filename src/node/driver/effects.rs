@@ -50,7 +50,7 @@ use crate::fabric::{
     PeerEvalId, Time,
 };
 use crate::id::{ContentId, Digest, NodeId, Token};
-use crate::identity::{Ed25519, MemoVerifier, Signer};
+use crate::identity::{Ed25519, MemoVerifier, Signer, Verifier};
 use crate::membership::{Admitted, Grant, LabelGrant, Members, NotAdmitted};
 use crate::message::{
     Announcement, AskId, Extension, Lease, ListedAnswer, Manifest, Message, Retraction,
@@ -74,7 +74,7 @@ pub(in crate::node) struct NodeEffects {
     /// Signs with this node's key.
     signer: Arc<dyn Signer>,
     /// Verifies signatures of other nodes, and remembers the results.
-    pub(in crate::node) verifier: Arc<MemoVerifier<Ed25519>>,
+    pub(in crate::node) verifier: Arc<dyn Verifier>,
     /// The connections to peers.
     pub(in crate::node) peers: PeerStreams,
     /// Takes the place of `peers` in a simulated fleet.
@@ -102,7 +102,7 @@ impl NodeEffects {
         Self {
             node,
             signer,
-            verifier: Arc::default(),
+            verifier: Arc::new(MemoVerifier::<Ed25519>::default()),
             peers: PeerStreams::default(),
             outbox: None,
             network: NetworkStatus::default(),

@@ -12,11 +12,13 @@ use super::evaluators::InLockstep;
 use super::handle::Program;
 use super::process::Process;
 use super::settings::Settings;
+use super::signatures::{HashSigner, HashVerifier};
 use super::trace::{Context, Trace, lock};
 use crate::client::Connection;
 use crate::client::Host;
 use crate::evaluator::Evaluator;
 use crate::id::NodeId;
+use crate::identity::{Identity, Signer};
 use crate::membership::Grant;
 use crate::node::control::Client;
 use crate::node::stepped::{Parts, SteppedNode};
@@ -26,7 +28,6 @@ use crate::sim::clock::Clock;
 use crate::sim::disk::Disk;
 use crate::sim::rng::{Purpose, Rng};
 use crate::sim::scenario::Scenario;
-use crate::sim::signatures::{Key, SignatureCache};
 use crate::simulated::Statics;
 use crate::tools::StandIns;
 
@@ -34,8 +35,7 @@ pub(super) struct Machine<'a> {
     index: NodeIndex,
     settings: &'a Settings,
     trace: Arc<Trace>,
-    pub(super) key: Key,
-    signatures: SignatureCache,
+    pub(super) key: Identity,
     pub(super) disk: Disk,
     pub(super) disk_slowdown: u32,
     pub(super) clock: Arc<Mutex<Clock>>,
@@ -69,7 +69,6 @@ impl<'a> Machine<'a> {
         index: NodeIndex,
         (settings, scenario): (&'a Settings, &Scenario),
         trace: &Arc<Trace>,
-        signatures: &SignatureCache,
         workspace: &'a std::path::Path,
     ) -> Self {
         let stream = |purpose| Rng::stream(scenario.seed, purpose, index as u64);
@@ -79,8 +78,7 @@ impl<'a> Machine<'a> {
             index,
             settings,
             trace: Arc::clone(trace),
-            key: Key::new(secret, signatures),
-            signatures: signatures.clone(),
+            key: Identity::from_seed(secret),
             disk: Disk::new(scenario.disk, None),
             disk_slowdown: 1,
             clock: Arc::new(Mutex::new(Clock::new(scenario.clock, &mut stream(Purpose::Clock)))),
@@ -115,9 +113,9 @@ impl<'a> Machine<'a> {
         let Settings { scenario, configure, has_daemons, .. } = self.settings;
         let parts = Parts {
             name: format!("node-{}", self.index),
-            identity: self.key.identity().clone(),
-            signer: Arc::new(self.key.clone()),
-            verifier: self.signatures.verifier(),
+            identity: self.key.clone(),
+            signer: Arc::new(HashSigner(self.key.node())),
+            verifier: Arc::new(HashVerifier),
             founder,
             grants: grants.to_vec(),
             storage: self.disk.storage(),

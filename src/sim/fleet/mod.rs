@@ -13,6 +13,7 @@ mod handle;
 mod machine;
 mod process;
 mod settings;
+mod signatures;
 mod trace;
 #[cfg(test)]
 #[cfg(all(unix, feature = "cli"))]

@@ -149,7 +149,9 @@ impl<'a> Process<'a> {
             let message = "a task is always ready and never waits for time to pass".to_owned();
             self.context.fail(BUSY, message);
         }
-        self.enter(|| ());
+        if now > self.clock {
+            self.enter(|| ());
+        }
         let has_run = self.run_until_idle();
         if has_run {
             self.active_at = now;

@@ -23,6 +23,7 @@ use super::handle::{Fleet, Order, Shared};
 use super::machine::Machine;
 use super::process::{Process, TICK, whole_ticks};
 use super::settings::{Settings, Workspaces};
+use super::signatures::HashSigner;
 use super::trace::{Entry, Problem, Trace};
 use crate::id::NodeId;
 use crate::identity::Signer;
@@ -34,7 +35,6 @@ use crate::sim::liar::Liar;
 use crate::sim::network::Network;
 use crate::sim::rng::{Purpose, Rng};
 use crate::sim::scenario::Scenario;
-use crate::sim::signatures::SignatureCache;
 use crate::sim::timeline::{FrameLog, SentFrame};
 
 pub(super) struct World<'a> {
@@ -112,14 +112,15 @@ impl<'a> World<'a> {
         neighbours: &'a [Vec<NodeIndex>],
         workspaces: &'a Workspaces,
     ) -> Self {
-        let (trace, signatures, seed) = (Trace::new(), SignatureCache::default(), scenario.seed);
+        let trace = Trace::new();
+        let seed = scenario.seed;
         let directories = workspaces.of_node.iter().enumerate();
         let machines: Vec<_> = directories
-            .map(|(node, it)| Machine::new(node, (settings, scenario), &trace, &signatures, it))
+            .map(|(node, it)| Machine::new(node, (settings, scenario), &trace, it))
             .collect();
         let ids: Vec<_> = machines.iter().map(|machine| machine.key.node()).collect();
         let members = Members::new(ids[0]);
-        let admit = |id: &NodeId| members.sign(&machines[0].key, *id, Some(Role::Member));
+        let admit = |id: &NodeId| members.sign(&HashSigner(ids[0]), *id, Some(Role::Member));
         let nodes = ids.iter().copied().map(NodeHistory::new).collect();
         Self {
             settings,
