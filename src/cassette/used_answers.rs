@@ -10,7 +10,6 @@ use super::cutoffs::Group;
 use super::reader::Cassette;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::Retraction;
-use crate::record::Record;
 use crate::request::Accept;
 
 /// All by which a retraction can select the answer of a part.
@@ -27,7 +26,8 @@ pub(crate) struct PartAnswer {
 }
 
 impl PartAnswer {
-    pub(crate) fn of(record: &Record) -> Option<Self> {
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) fn of(record: &crate::record::Record) -> Option<Self> {
         let trace = record.trace.as_ref()?;
         Some(Self {
             id: record.request,

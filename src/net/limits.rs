@@ -77,8 +77,9 @@ pub const MAX_LEARNED_ATTEMPTS: u32 = 8;
 /// hour, 8 minutes after a day.
 pub(super) const OFFLINE_BACKOFF_DIVISOR: u32 = 180;
 
-/// The addresses of known nodes are written to their file at most this often.
-pub(super) const SAVE_PEERS_INTERVAL: Duration = Duration::from_secs(10);
+/// The addresses of known nodes are written to their file at most this often, if they have changed.
+/// A node that is killed before that cannot reach its new peers, and pays for what they have.
+pub(super) const SAVE_PEERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Informational events, such as `Listening` and `DialFailed`, that are buffered while the event
 /// channel is full. Further ones are dropped.

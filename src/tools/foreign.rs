@@ -75,6 +75,7 @@ impl Foreign {
             defined_in: Running::default(),
             sample_of: Weak::new(),
             sampled_in: OnceLock::new(),
+            is_derived: false,
             number: None,
         }
     }

@@ -108,6 +108,8 @@ pub struct Tool<A, T, E> {
     catalog: Catalog,
     /// Whether another program runs the function already, and has lost its claim with the node.
     is_resumed: bool,
+    /// Whether it is nested, and has no `accept` of its own.
+    inherits_accept: bool,
     place: Place,
     /// Set for a call that is streamed. It is told where the items are.
     watcher: Option<watch::Sender<Source>>,
@@ -128,6 +130,7 @@ impl<A, T, E> Clone for Tool<A, T, E> {
             derived: self.derived.clone(),
             catalog: self.catalog.clone(),
             is_resumed: self.is_resumed,
+            inherits_accept: self.inherits_accept,
             place: self.place,
             watcher: self.watcher.clone(),
             types: PhantomData,
@@ -280,6 +283,7 @@ impl<A, T, E> Tool<A, T, E> {
             derived: None,
             catalog: Catalog::now(host),
             is_resumed: false,
+            inherits_accept: false,
             place: Place::Here,
             watcher: None,
             types: PhantomData,
@@ -299,12 +303,13 @@ impl<A, T, E> Tool<A, T, E> {
             defined_in,
             sample_of: original.map_or_else(Weak::new, Arc::downgrade),
             sampled_in: OnceLock::new(),
+            is_derived: false,
             number: None,
         })
     }
 
     fn registered(self, defined_in: Running) -> Self {
-        Self { variant: self.to_variant(defined_in).map(Variant::register), ..self }
+        Self { variant: self.to_variant(defined_in).map(Variant::register), derived: None, ..self }
     }
 
     /// Must be called after a setting was changed that a nested call would follow.
@@ -315,7 +320,10 @@ impl<A, T, E> Tool<A, T, E> {
         let running = Running::current();
         if running.is_under_way() && !running.is(&variant.defined_in) {
             // A running tool derives it from one that existed before; see `variants`.
-            return Self { derived: self.to_variant(running).map(Variant::register), ..self };
+            return Self {
+                derived: self.to_variant(running).map(Variant::register_derived),
+                ..self
+            };
         }
         self.registered(running)
     }

@@ -95,10 +95,14 @@ pub(super) struct UsedAnswer {
     pub(super) id: ContentId,
     pub(super) answer: Digest,
     pub(super) max_age: Option<Duration>,
+    /// The inner tool's own. Without one, it has that of whoever calls the outer tool.
     pub(super) accept: Option<Accept>,
     /// For an observation, the lists that have led to its question; see `Question::lists`. Another
     /// run may have read other files, and its list then leads a call to another answer.
     pub(super) lists: Vec<(ContentId, Digest)>,
+    /// Whether it stands for one of those lists.
+    #[serde(skip)]
+    pub(super) is_list: bool,
 }
 
 impl UsedAnswer {
@@ -110,6 +114,7 @@ impl UsedAnswer {
             max_age: None,
             accept: self.accept.clone(),
             lists: Vec::new(),
+            is_list: true,
         })
     }
 }

@@ -127,6 +127,15 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         tool
     }
 
+    async fn may_run_here(&self) -> Result<bool, EvalError> {
+        let me = self.host.id().await?;
+        Ok(match self.place {
+            Place::Here | Place::Anywhere => true,
+            Place::Node(node) => node == me,
+            Place::Home => self.host.call_if_known(calls::home()).await? == Some(me),
+        })
+    }
+
     /// Whether what is recorded leads to no usable reply, and a peer could compute one.
     async fn has_outdated_reply(&self, asked: &Asked) -> Result<bool, EvalError> {
         if self.place == Place::Anywhere && self.host.age_limit().is_none() {
@@ -144,6 +153,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 
     /// As `shared_answer`, once a peer has computed the result or this node has a free job.
     pub(super) async fn placed_answer(&self, asked: &Asked) -> Result<Answered, NoAnswer> {
+        if self.callers.has_job && self.may_run_here().await? {
+            // It would wait for a job that its callers may have taken.
+            return Ok(Box::pin(self.shared_answer(asked)).await?);
+        }
         let (host, session) = (&self.host, random_name()?);
         let mut request = asked.first.request.clone();
         if Box::pin(self.has_outdated_reply(asked)).await? {

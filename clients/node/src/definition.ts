@@ -168,7 +168,7 @@ export function withOptions(definition: Definition, options: Options, isNew = fa
     other.derivedDir = other.options.dir;
   } else if (isNew || !run || definition.variant?.definedIn === run) {
     other.variant = registry.register(other.name, other);
-    other.derivedDir = undefined;
+    other.derived = other.derivedDir = undefined;
   } else {
     other.derived = registry.register(other.name, other, true);
     if (options.dir !== undefined) other.derivedDir = other.options.dir;

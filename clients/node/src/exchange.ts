@@ -389,7 +389,7 @@ export class Exchange {
     const outer = isResumed || this.#former ? undefined : this.#parent;
     const parent = outer && outer.#claim?.id;
     const isNested = outer && (parent !== undefined || outer.#isLost);
-    const nested = isNested ? asNested(tool, outer.#tool, outer.#isTaped) : {};
+    const nested = isNested ? asNested(tool, outer.#tool, outer, outer.#isTaped) : {};
     const own = { "=copy": tool.copy, "=resumed": isResumed ? "yes" : undefined };
     // The miss of a former key is not another one of the run.
     const told = { "=secrets": secrets(this.#tape), "=probe": this.#former && "yes" };

@@ -4,7 +4,7 @@ import { type Definition, type Options, describe, keysOf, registry } from "./def
 import { warnOnce } from "./errors.js";
 import { type Address, postTo } from "./node.js";
 import { moduleFingerprint } from "./paths.js";
-import { TOOL_PREFIX, type Variant } from "./variants.js";
+import { type Run, TOOL_PREFIX, type Variant } from "./variants.js";
 
 /** A variable that other clients find unset. A result that they cannot read depends on it. */
 export const JAVASCRIPT = "the caller is JavaScript";
@@ -52,6 +52,7 @@ export function variable(name: string, tool: Definition, isTaped: boolean): stri
 export function asNested(
   inner: Definition,
   outer: Definition,
+  run: Run,
   isTaped: boolean,
 ): Record<string, string> {
   const told: Record<string, string> = {};
@@ -62,7 +63,10 @@ export function asNested(
   // A tool that the run has defined is as good as an equal one with the same code.
   const isTwin = (it: Variant<Definition>, index: number): boolean =>
     all[index] === described && String(it.definition.function) === String(inner.function);
-  if (!described || !found.some(isTwin)) {
+  // The options that another run has given it are not part of the outer tool's code.
+  const { derived } = inner;
+  const isOfOtherRun = derived && derived.definedIn !== run && !found.includes(derived);
+  if (!described || isOfOtherRun || !found.some(isTwin)) {
     warn(inner, outer, UNKNOWN);
     return told;
   }

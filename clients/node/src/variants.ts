@@ -76,9 +76,10 @@ export class Registry<D> {
   /** The variants with a name that the lookup of a tool finds. */
   visible(name: string, to: Variant<D> | undefined): Variant<D>[] {
     const all = [...(this.#byName.get(name) ?? [])].flatMap((it) => it.deref() ?? []);
-    const known = all.filter(
-      (it) => !it.definedIn || !to || it.definedIn === to.definedIn || it.number < to.number,
-    );
+    const known = all.filter((it) => {
+      if (!it.definedIn || !to || it.definedIn === to.definedIn) return true;
+      return !it.isDerived && it.number < to.number;
+    });
     if (known.length === 0) return known;
     // A run that has ended may have put its own tool in the place of a known one.
     return all.filter((it) => known.includes(it) || (it.definedIn?.isClosed && !it.isDerived));

@@ -172,3 +172,11 @@ test("nested calls share one limit", async () => {
   const counts = (await Promise.all([branch(), branch()])).flat();
   deepEqual([counts.length, counts.some((it) => it > 200)], [260, false]);
 });
+
+test("a later copy of the outer tool does not see the samples of earlier runs", async () => {
+  const options = { observed: true, version: 1, key: null };
+  const ballot = tool("ballot", () => Math.random(), options);
+  const vote = tool("vote", () => ballot.sample(1)(), options);
+  await vote();
+  equal((await vote.options({ maxAge: 3600 }).answer()).origin, "memory");
+});

@@ -528,3 +528,21 @@ def test_nested_calls_share_one_limit(monkeypatch):
 
     asyncio.run(tree())
     assert len(ran) == 16 and max(ran) <= 3
+
+
+def test_a_sample_that_outlives_its_run_confuses_no_lookup():
+    kept = []
+
+    @tool(observed=True, version=1)
+    def ballot():
+        return os.urandom(4).hex()
+
+    @tool(observed=True, version=1, key=None)
+    def vote():
+        kept.append(ballot.sample(1))
+        return kept[-1]()
+
+    assert vote() == vote.options(max_age=3600)() and len(kept) == 1
+    other = tool(observed=True, version=1, key=None, name="recount")(lambda: kept[0]())
+    with pytest.warns(match="not reused"):
+        assert [other.answer().origin, other.answer().origin] == ["computed"] * 2

@@ -58,12 +58,12 @@ impl Host {
     }
 
     /// The earliest time of an answer that replaces this one. The node may have that already.
-    pub(crate) async fn time_after(&self, answer: &Answer) -> Result<u64, EvalError> {
-        Ok(match self.record_or_successor(answer).await? {
-            Some(own) if own.answer() == answer.reply.answer() => own.observed_at.saturating_add(1),
-            Some(successor) => successor.observed_at,
-            None => self.now(),
-        })
+    /// `None` if it has neither: the answer was withdrawn meanwhile, or could not be written.
+    pub(crate) async fn time_after(&self, answer: &Answer) -> Result<Option<u64>, EvalError> {
+        Ok(self.record_or_successor(answer).await?.map(|record| {
+            let is_successor = record.answer() != answer.reply.answer();
+            if is_successor { record.observed_at } else { record.observed_at.saturating_add(1) }
+        }))
     }
 
     /// The record of an answer that may have just been fetched, or the one that has replaced it.

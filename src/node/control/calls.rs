@@ -181,6 +181,10 @@ pub(crate) fn withdraw_expired(id: ContentId) -> Typed<()> {
     typed!(Call::WithdrawExpired(id), Response::Done => ())
 }
 
+pub(crate) fn home() -> Typed<NodeId> {
+    typed!(Call::Home, Response::Home(node) => node)
+}
+
 pub(crate) fn forget_results(which: CallResults) -> Typed<Vec<ContentId>> {
     typed!(Call::ForgetResults(which), Response::Forgotten(ids) => ids)
 }

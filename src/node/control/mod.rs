@@ -155,6 +155,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::WithdrawExpired(id) => node.withdraw_expired(id).await.map(|()| Response::Done)?,
         Call::Select(selection, limit) => Response::Records(node.select(selection, limit).await?),
         Call::RetractedHereOnly(ids) => Response::Forgotten(node.retracted_here_only(ids).await?),
+        Call::Home => Response::Home(node.home().await?),
         Call::Copies => Response::Copies(node.copies().await?),
         Call::Kinds => Response::Kinds(node.kinds().await?),
         Call::Commit => Response::Commit(COMMIT.get().cloned()),

@@ -144,6 +144,8 @@ pub(crate) enum Call {
     WithdrawExpired(ContentId),
     /// See [`BucketCall`].
     Bucket(BucketCall),
+    /// The member that the setting `home` names.
+    Home,
 }
 
 impl Call {
@@ -165,6 +167,7 @@ impl Call {
             | Self::WithdrawExpired(_)
             | Self::Trust(_)
             | Self::Bucket(_)
+            | Self::Home
             | Self::Delay(..)
             | Self::DeviceClass(..) => 14,
             _ => OLDEST_VERSION,
@@ -217,6 +220,7 @@ pub(crate) enum Response {
     Delay(Option<Delay>),
     DeviceClass(Name),
     Bucket(BucketResponse),
+    Home(NodeId),
 }
 
 /// Why a node did not do what a client asked.

@@ -121,7 +121,7 @@ impl Node {
         self.cassette().sources(request.options.accept.as_ref().unwrap_or(&Accept::Members))
     }
 
-    pub(super) async fn home(&self) -> Result<NodeId, EvalError> {
+    pub(in crate::node) async fn home(&self) -> Result<NodeId, EvalError> {
         let Some(home) = self.inner.placement.home.clone() else {
             return Err(
                 Refusal::WorkerUnavailable("the setting `home` names no node".to_owned()).into()

@@ -10,7 +10,6 @@ use crate::error::{EvalError, Refusal};
 use crate::eval::Origin;
 use crate::id::Digest;
 use crate::memo::dependency::{Dependency, WORKSPACE_LOCATION};
-use crate::placement::Place;
 use crate::record::RootKind;
 use crate::reply::Reply;
 use crate::request::{Accept, Class};
@@ -42,10 +41,14 @@ impl<A, T, E> Tool<A, T, E> {
             _ => Arc::clone(&call.workspace),
         };
         let variant = self.variant.as_ref().map(|it| call.running.variant_for(it));
-        // It would wait for a job that its callers may have taken.
-        let shares_job = self.place == Place::Anywhere && call.callers.has_job;
-        let place = if shares_job { Place::Here } else { self.place };
-        Ok(Self { host, workspace, variant, place, callers: call.callers.clone(), ..self.clone() })
+        let inherits_accept = self.host.accepted().is_none();
+        let callers = call.callers.clone();
+        Ok(Self { host, workspace, variant, inherits_accept, callers, ..self.clone() })
+    }
+
+    /// Its `accept`, unless that is its caller's.
+    fn own_accept(&self) -> Option<Accept> {
+        self.host.accepted().filter(|_| !self.inherits_accept)
     }
 
     /// Whether this tool would use one of its answers on other nodes too.
@@ -55,7 +58,7 @@ impl<A, T, E> Tool<A, T, E> {
         reply: &Reply,
         origin: Origin,
     ) -> Result<bool, EvalError> {
-        let accept = self.host.accepted().unwrap_or_default();
+        let accept = self.own_accept().unwrap_or_default();
         if accept == Accept::Members || self.host.tape_path().is_some() {
             return Ok(true);
         }
@@ -155,9 +158,16 @@ impl Call {
 
         let name = tool.checked_identity()?.name();
         let mut tracked = self.tracked();
-        let (max_age, accept) = (tool.host.age_limit(), tool.host.accepted());
+        let (max_age, accept) = (tool.host.age_limit(), tool.own_accept());
         let lists = if tool.class == Class::Observed { question.lists.clone() } else { Vec::new() };
-        let used = UsedAnswer { id: question.id, answer: reply.answer(), max_age, accept, lists };
+        let used = UsedAnswer {
+            id: question.id,
+            answer: reply.answer(),
+            max_age,
+            accept,
+            lists,
+            is_list: false,
+        };
         tracked.used.answers.insert(used);
         tracked.used.is_uncheckable |= has_unchecked_calls(question.fingerprints.keys());
         if definitions.is_none() {
@@ -229,7 +239,12 @@ impl Call {
                 || matches!(catalog, Catalog::Sent(_))
                 || other.identity.has_site_of(&variant.identity)
         };
-        if !found.iter().any(stands_for_it) {
+        // The settings that another run has given it are not part of this tool's code.
+        let is_of_other_run = tool.derived.as_ref().is_some_and(|derived| {
+            !derived.defined_in.is(&self.running)
+                && !found.iter().any(|it| Arc::ptr_eq(it, derived))
+        });
+        if is_of_other_run || !found.iter().any(stands_for_it) {
             return Ok(None);
         }
         let own = variant.definition(false).await?;

@@ -145,7 +145,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     async fn await_newer(&self, question: &Question, old: Option<&Hit>) -> Result<bool, EvalError> {
         let not_before = match old {
             Some(old) if old.question.id == question.id => {
-                self.host.time_after(&old.answer).await?
+                self.host.time_after(&old.answer).await?.unwrap_or_else(|| self.host.now())
             }
             _ => 0,
         };
@@ -165,6 +165,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let mut not_before = 0;
         // The first question whose list a new run can replace, should the chain be too long.
         let mut replaceable = None;
+        // The last unusable answer of which the node had no record.
+        let mut undated = None;
         for _ in 0..MAX_CHAIN_LEN {
             if let Some(watcher) = &self.watcher {
                 watcher.send_replace(Source::Node(question.id));
@@ -211,7 +213,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 }
                 Verdict::TooOld => earliest,
                 Verdict::Outdated | Verdict::Uncheckable => {
-                    earliest.max(self.host.time_after(&hit.answer).await?)
+                    let after = match self.host.time_after(&hit.answer).await? {
+                        Some(after) => after,
+                        // Only one that could not be written comes a second time.
+                        None if undated.replace(hit.key()) == Some(hit.key()) => self.host.now(),
+                        None => not_before,
+                    };
+                    earliest.max(after)
                 }
             };
         }

@@ -150,11 +150,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// The reply that a nested call would get, if it is the one that it got before.
     async fn same_answer(&self, used: UsedAnswer, now: u64) -> Result<Option<Reply>, EvalError> {
         let not_before = Terms::earliest(now, used.max_age);
-        let terms = Terms { is_paid: self.is_paid(), not_before, ..Terms::default() };
+        let terms =
+            Terms { is_paid: self.is_paid() || used.is_list, not_before, ..Terms::default() };
         let mut found = self.host.answer_on_terms(used.id, used.accept.clone(), terms).await?;
         if let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer) {
             // The outer reply may have come from a member that has replaced this answer already.
-            let terms = Terms { not_before: self.host.time_after(other).await?, ..terms };
+            let after = self.host.time_after(other).await?;
+            let terms = Terms { not_before: after.unwrap_or(not_before), ..terms };
             found = self.host.answer_on_terms(used.id, used.accept, terms).await?;
         }
         if let Some(found) = found.as_ref().filter(|_| used.max_age.is_some() && now > 0)

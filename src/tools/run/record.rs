@@ -22,7 +22,7 @@ pub(in crate::tools) async fn record(
     host: &Host,
     question: &Question,
     arguments: String,
-    new_deps: Fingerprints,
+    mut new_deps: Fingerprints,
     all_deps: Fingerprints,
     mut reply: Reply,
 ) -> Result<(Evaluated, Question), EvalError> {
@@ -30,22 +30,37 @@ pub(in crate::tools) async fn record(
         reply.facts.evaluator = LOCAL_EVALUATOR.into();
     }
     let (trace, upstream) = provenance(question, all_deps);
-    let evaluated = Evaluated { reply, trace: Some(trace), upstream };
-    let dependencies: Vec<Dependency> = new_deps.keys().cloned().collect();
-    let full_question = question.extended(new_deps)?;
+    let mut evaluated = Evaluated { reply, trace: Some(trace), upstream };
+    let mut steps = Vec::new();
+    if new_deps.keys().any(|it| it.tool().is_some()) {
+        // It is due to the settings of an inner tool. So it gets a later list, which callers with
+        // other settings do not reach.
+        let machine = new_deps.remove_entry(&Dependency::machine());
+        steps.extend(machine.map(|it| Fingerprints::from([it])));
+    }
+    if !new_deps.is_empty() {
+        steps.insert(0, new_deps);
+    }
+    // Each list, with the request that it leads to.
+    let mut lists = Vec::new();
+    let mut full_question = question.clone();
+    for step in steps {
+        let mut list = Dependency::encode_list(&step.keys().cloned().collect::<Vec<_>>())?;
+        if full_question.fingerprints.contains_key(&Dependency::machine()) {
+            list.facts.evaluator = LOCAL_EVALUATOR.into();
+        }
+        full_question = full_question.extended(step)?.after(full_question.id, &list);
+        lists.push((list, full_question.request.clone()));
+    }
     let (local, kind, id) = (host.clone(), question.request.kind(), full_question.id);
     let keep = move || local.argument_copies().add(&kind, id, &local.redact(&arguments));
     drop(host.blocking(keep).await);
-    if dependencies.is_empty() {
-        return Ok((evaluated, full_question));
+    // Backwards, so that no list leads to an answer that is not there yet.
+    for (list, request) in lists.into_iter().rev() {
+        host.record_evaluated(request, evaluated).await?;
+        evaluated = list.into();
     }
-    host.record_evaluated(full_question.request.clone(), evaluated).await?;
-    let mut list = Dependency::encode_list(&dependencies)?;
-    if question.fingerprints.contains_key(&Dependency::machine()) {
-        list.facts.evaluator = LOCAL_EVALUATOR.into();
-    }
-    let full_question = full_question.after(question.id, &list);
-    Ok((list.into(), full_question))
+    Ok((evaluated, full_question))
 }
 
 /// Converts dependencies to the provenance stored in a record: answers of other tools become

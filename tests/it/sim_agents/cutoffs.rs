@@ -320,3 +320,31 @@ async fn a_node_without_a_fleet_retracts_a_run_by_its_path() {
     tool.call(&()).await.unwrap();
     assert!(tool.lookup(&()).await.is_err());
 }
+
+#[test]
+fn lists_below_an_unpaid_tool_settle_after_a_restart() {
+    let call = async |fleet: &Fleet, index, now, other| {
+        let agent = fleet.spawn(index, move |node: Host| async move {
+            let review = review(&node, now, Some(other));
+            let relay = node.tool("relay", 1, move |call: Call, _: usize| {
+                let review = review.clone();
+                async move { Ok::<_, ToolError>(call.ask(&review, &()).await?.value) }
+            });
+            relay.key(&()).call(&index).await.unwrap().value
+        });
+        let value = agent.join().await;
+        fleet.sleep(5 * SECOND).await;
+        value
+    };
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        fleet.partition(&[0], &[1]);
+        for (index, now, other) in [(0, 1, "a"), (1, 2, "b")] {
+            write(&fleet, index, "config", "");
+            call(&fleet, index, now, other).await;
+            fleet.crash(index);
+        }
+        fleet.heal();
+        call(&fleet, 0, 3, "a").await;
+        assert_eq!(call(&fleet, 0, 3, "a").await, 2);
+    });
+}

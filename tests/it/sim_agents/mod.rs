@@ -1,5 +1,6 @@
 //! Async agents on a simulated fleet.
 
+mod accepted;
 mod clocks;
 mod cutoffs;
 mod failures;

@@ -492,29 +492,6 @@ fn a_refresh_to_an_earlier_value_reaches_all_members() {
 }
 
 #[test]
-fn an_outer_answer_is_shared_if_the_inner_one_is_accepted_too() {
-    for (inner_payer, payments) in [(1, 1), (2, 2)] {
-        sim::fleet(3).seeds(2).run(async |fleet| {
-            ask(&fleet, inner_payer, 0).join().await;
-            let only_one = Accept::Only([fleet.id(1)].into());
-            for (index, accept) in [(1, Accept::Members), (0, only_one.clone()), (0, only_one)] {
-                let agent = fleet.spawn(index, move |node: Host| {
-                    let model = node.tool("model", 1, model).observed();
-                    let step = node.tool("step", 1, move |call: Call, (): ()| {
-                        let model = model.clone();
-                        async move { Ok::<_, ToolError>(call.ask(&model, &()).await?.id) }
-                    });
-                    let step = step.observed().key(&()).accept(accept.clone());
-                    async move { step.call(&()).await.unwrap() }
-                });
-                agent.join().await;
-            }
-            assert_eq!(["model", "step"].map(|it| fleet.evaluations(it)), [payments; 2]);
-        });
-    }
-}
-
-#[test]
 fn a_late_list_of_inputs_does_not_restart_a_cheap_tool() {
     let read = async |node: Host| {
         let read = async |call: Call, (): ()| {

@@ -50,15 +50,19 @@ fn it_fails_if_the_peer_stays_away() {
 
 #[test]
 fn a_nested_call_uses_the_job_of_its_caller() {
-    sim::fleet(1).configure(|_, node| node.jobs(2)).seeds(1).run(async |fleet| {
-        let agent = fleet.spawn(0, async |node: Host| {
-            let inner = model(&node).place(Place::Anywhere);
-            let outer = node.tool("outer", 1, move |call: Call, prompt| {
+    for index in 0..3 {
+        let test = sim::fleet(1).configure(|_, node| node.jobs(2).home("node-0"));
+        test.seeds(1).run(async |fleet| {
+            let place = [Place::Anywhere, Place::Node(fleet.id(0)), Place::Home][index];
+            let agent = fleet.spawn(0, move |node: Host| async move {
+                let inner = model(&node).place(place);
+                let outer = node.tool("outer", 1, move |call: Call, prompt| {
                 let inner = inner.clone();
                 async move { call.ask(&inner, &prompt).await.map(drop).map_err(ToolError::from) }
             });
-            outer.key(&()).map(0..4).all(async |result| result.is_ok()).await
+                outer.key(&()).map(0..4).all(async |result| result.is_ok()).await
+            });
+            assert!(agent.join().await);
         });
-        assert!(agent.join().await);
-    });
+    }
 }

@@ -118,7 +118,7 @@ class Definition:
         self._is_new = True
         self._has_derived_dir = False
         # Its options, if a running tool has derived it. Only tools of the same run see them.
-        self._derived: _variants.Variant | None = None
+        self.derived: _variants.Variant | None = None
         self._hints: dict[str, Any] | None = None
         self._read_signature(set(ignore))
         is_memoised = not {"volatile", "effectful"} & {*chosen}
@@ -181,9 +181,9 @@ class Definition:
         if self.variant and options.keys() == {"sample"}:
             variant.sample_of = weakref.ref(self.variant)
         if self._is_new or not run or (self.variant and self.variant.defined_in() is run):
-            other.variant, other._has_derived_dir = variant, False
+            other.variant, other.derived, other._has_derived_dir = variant, None, False
         else:
-            other._derived = variant
+            other.derived, variant.is_derived = variant, True
             other._has_derived_dir |= "dir" in options
         if run and "dir" in options and not os.path.isabs(options["dir"]):
             # No lookup would notice if the running tool got another current directory.

@@ -207,7 +207,7 @@ class Exchange:
 
     async def _open(self) -> Connection:
         body = self._body()
-        self._made = _nested.Made(body)
+        self._made = _nested.Made(self.request | {"env": body["env"]})
         try:
             return await _node.post("/v1/calls", body, self._blocking)
         except Error as error:

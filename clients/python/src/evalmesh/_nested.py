@@ -32,6 +32,9 @@ def describe(
     if "dir" in inner.options:
         told["=dir"] = "chosen" if inner.derived_dir() else "own"
     found = [it for it in _variants.visible(inner.name, outer.variant) if not it.original(run)]
+    if inner.derived and inner.derived.defined_in() is not run and inner.derived not in found:
+        # The options that another run has given it are not part of the outer tool's code.
+        own = None
     others, described = _variants.descriptions(found, is_taped), own and own.describe(is_taped)
     # A tool that the run has defined is as good as an equal one from the same line of code.
     pairs = zip(found, others, strict=False)

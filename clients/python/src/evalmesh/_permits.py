@@ -35,6 +35,7 @@ _pools: weakref.WeakValueDictionary[object, _Pool] = weakref.WeakValueDictionary
 @contextlib.asynccontextmanager
 async def permit(parent: object | None) -> AsyncIterator[None]:
     import asyncio  # slow, and most programs do not need it
+    import encodings.idna  # noqa: F401 (sockets need it, perhaps when no descriptor is left)
 
     loop = asyncio.get_running_loop()
     pools = [_pools.setdefault((loop, parent), _Pool(1))] if parent else []

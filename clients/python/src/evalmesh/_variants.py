@@ -5,10 +5,11 @@ lookup does not run it, and so takes all tools with those names. A variant is a 
 options.
 
 What a running tool makes did not exist at its lookup. A tool that it derives with `options` or
-`sample` keeps the variant that it came from. One that it defines is hidden until the run has
-ended, except from the tools that may have captured it: its siblings, and all that are defined
-later. A sample that another thread takes during a run counts as derived once the run asks it. Other
-options do not: they may be those of a variable that was bound anew.
+`sample` keeps the variant that it came from, and only the tools that the same run defines see it.
+One that it defines is hidden until the run has ended, except from the tools that may have captured
+it: its siblings, and all that are defined later. A sample that another thread takes during a run
+counts as derived once the run asks it. Other options do not: they may be those of a variable that
+was bound anew.
 
 The run of a volatile or effectful tool is never reused, and may bind variables anew. So what it
 makes counts as made outside any run.
@@ -185,6 +186,7 @@ class Variant:
         """Registers it, also in a worker that its tool is sent to."""
         self.settings, self.identity, self.site = state
         self.number = next_number()
+        self.is_derived = False
         self.sample_of: weakref.ref[Variant] | None = None
         run = running()
         self._defined_in = weakref.ref(run) if run else None
@@ -200,6 +202,11 @@ class Variant:
         """The run that has defined the tool, while that lasts."""
         run = self._defined_in() if self._defined_in else None
         return run if run and not run.is_closed else None
+
+    def is_visible(self, to: "Variant") -> bool:
+        if self.is_derived:
+            return self._defined_in == to._defined_in
+        return self.number < to.number or self.defined_in() in (None, to.defined_in())
 
     def original(self, run: Run) -> "Variant | None":
         """The variant that existed before a run, if this one is a later sample of it."""
@@ -220,8 +227,7 @@ def visible(name: str, to: Variant | None) -> list[Variant]:
         variants = list(_by_name.get(name, ()))
     if to is None:
         return variants
-    runs = (None, to.defined_in())
-    return [it for it in variants if it.number < to.number or it.defined_in() in runs]
+    return [it for it in variants if it.is_visible(to)]
 
 
 def descriptions(variants: list[Variant], is_taped: bool) -> list[dict[str, Any]]:

@@ -28,6 +28,8 @@ const ADDED: &[(&str, u8)] = &[
     ("Call::WithdrawReplaced", 14),
     ("Call::ForgetResults", 14),
     ("Call::WithdrawExpired", 14),
+    ("Call::Home", 14),
+    ("Response::Home", 14),
     ("Call::Trust", 14),
     ("Response::Trust", 14),
     ("Call::Delay", 14),

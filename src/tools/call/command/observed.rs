@@ -53,8 +53,14 @@ fn track(call: &Call, basis: Basis) -> Result<(), String> {
     }
     // The command may have been replayed, and then expires before the tool's own answer.
     if let Some(max_age) = call.host.age_limit().filter(|_| call.host.tape_path().is_none()) {
-        let (max_age, accept) = (Some(max_age), call.host.accepted());
-        tracked.used.answers.insert(UsedAnswer { id, answer, max_age, accept, lists: Vec::new() });
+        tracked.used.answers.insert(UsedAnswer {
+            id,
+            answer,
+            max_age: Some(max_age),
+            accept: None,
+            lists: Vec::new(),
+            is_list: false,
+        });
     }
     Ok(())
 }

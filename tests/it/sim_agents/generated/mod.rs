@@ -1,7 +1,7 @@
 //! Random graphs of tools with versions, ages, failures, timeouts, edits and retractions, under
 //! drawn faults. Every answer must be fresh, and each second payment must have an excuse.
 //!
-//! `EVALMESH_SIM_SEEDS=5000 cargo test --release --test it sim_agents::generated` runs many seeds.
+//! `EVALMESH_SIM_SEEDS=5000 cargo test --release --test it generated::nodes_in` runs many seeds.
 
 mod graph;
 mod judge;
@@ -31,6 +31,12 @@ fn nodes_in_the_background() {
     let other_seeds = Scenario { seed: 1 << 32, ..Scenario::default() };
     let test = sim::fleet(NODES).scenario(other_seeds).daemons().seeds(SEEDS);
     test.run(async |fleet| play(&fleet, true).await);
+}
+
+#[test]
+fn an_outer_answer_that_is_withdrawn_during_its_check_gives_way_to_its_successor() {
+    let test = sim::fleet(NODES).scenario(Scenario { seed: 1210, ..Scenario::default() });
+    test.seeds(1).run(async |fleet| play(&fleet, false).await);
 }
 
 async fn play(fleet: &Fleet, has_daemons: bool) {

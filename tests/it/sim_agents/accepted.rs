@@ -1,0 +1,83 @@
+//! Nested tools whose callers trust only some nodes.
+
+use evalmesh::request::Accept;
+use evalmesh::sim::{self, Fleet};
+use evalmesh::{Call, Host, Tool, ToolError};
+
+use super::SECOND;
+
+type Paid = Tool<(), usize, ToolError>;
+
+/// Gives the index of the node that has paid.
+fn inner(node: &Host, index: usize) -> Paid {
+    node.tool("inner", 1, move |_: Call, (): ()| async move { Ok(index) }).observed().key(&())
+}
+
+fn around(node: &Host, inner: Paid) -> Paid {
+    let ask = move |call: Call, (): ()| {
+        let inner = inner.clone();
+        async move { Ok(call.ask(&inner, &()).await?.value) }
+    };
+    node.tool("outer", 1, ask).observed().key(&())
+}
+
+fn outer(node: &Host, index: usize) -> Paid {
+    around(node, inner(node, index))
+}
+
+fn own() -> Accept {
+    Accept::Only([].into())
+}
+
+async fn call(
+    fleet: &Fleet,
+    index: usize,
+    define: impl Fn(&Host, usize) -> Paid + 'static,
+) -> usize {
+    fleet.sleep(SECOND).await;
+    let agent = fleet.spawn(index, move |node: Host| {
+        let tool = define(&node, index);
+        async move { tool.call(&()).await.expect("an answer").value }
+    });
+    agent.join().await
+}
+
+#[test]
+fn an_outer_answer_is_shared_if_the_inner_one_is_accepted_too() {
+    for (inner_payer, expected, payments) in [(1, 1, 1), (2, 0, 2)] {
+        sim::fleet(3).seeds(2).run(async |fleet| {
+            let trusted = fleet.id(1);
+            let wary =
+                move |node: &Host, at| outer(node, at).accept(Accept::Only([trusted].into()));
+            call(&fleet, inner_payer, inner).await;
+            call(&fleet, 1, outer).await;
+            assert_eq!([call(&fleet, 0, wary).await, call(&fleet, 0, wary).await], [expected; 2]);
+            assert_eq!(fleet.evaluations("outer"), payments);
+        });
+    }
+}
+
+#[test]
+fn the_inner_answer_must_suit_the_present_caller() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        let peer = Accept::Only([fleet.id(1)].into());
+        call(&fleet, 1, inner).await;
+        assert_eq!(call(&fleet, 0, move |node, at| outer(node, at).accept(peer.clone())).await, 1);
+        assert_eq!(call(&fleet, 0, |node, at| outer(node, at).accept(own())).await, 0);
+    });
+}
+
+#[test]
+fn one_wary_caller_does_not_make_all_others_pay() {
+    for (is_on_inner, payments) in [(false, 1), (true, 2)] {
+        sim::fleet(3).seeds(2).run(async |fleet| {
+            if is_on_inner {
+                call(&fleet, 0, |node, at| around(node, inner(node, at).accept(own()))).await;
+            } else {
+                call(&fleet, 0, |node, at| outer(node, at).accept(own())).await;
+            }
+            assert_eq!([call(&fleet, 1, outer).await, call(&fleet, 2, outer).await], [0, 0]);
+            assert_eq!(fleet.evaluations("outer"), payments);
+        });
+    }
+}
