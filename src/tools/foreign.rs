@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
@@ -54,6 +55,8 @@ pub(crate) struct Surroundings<'a> {
     pub(crate) variant: Option<Arc<Variant>>,
     /// Whether the function runs already, under the claim of a node that has ended.
     pub(crate) is_resumed: bool,
+    /// How long ago the call began. Ages are measured from then.
+    pub(crate) waited: Duration,
     /// The call of the tool that asks this one.
     pub(crate) parent: Option<&'a Call>,
 }
@@ -75,7 +78,6 @@ impl Foreign {
             defined_in: Running::default(),
             sample_of: Weak::new(),
             sampled_in: OnceLock::new(),
-            is_derived: false,
             number: None,
         }
     }
@@ -83,7 +85,7 @@ impl Foreign {
     /// The tool. `function` has the program compute a result, or returns `None` if it has none.
     pub(crate) fn tool<F>(
         self,
-        Surroundings { variables, tools, variant, is_resumed, parent }: Surroundings<'_>,
+        Surroundings { variables, tools, variant, is_resumed, waited, parent }: Surroundings<'_>,
         function: impl Fn(Call) -> F + Send + Sync + 'static,
     ) -> Result<ForeignTool, EvalError>
     where
@@ -110,6 +112,7 @@ impl Foreign {
             workspace: Arc::clone(&own.workspace),
             variant,
             is_resumed,
+            waited,
             catalog: Catalog::Sent(Arc::new(tools)),
             ..Tool::new(&own.host, own.identity.clone(), function)
         };

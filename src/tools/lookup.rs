@@ -234,7 +234,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             first,
             arguments,
             missed: OnceLock::new(),
-            began: self.host.now(),
+            began: Terms::earliest(self.host.now(), Some(self.waited)),
             may_run: false,
         })
     }

@@ -102,12 +102,14 @@ pub struct Tool<A, T, E> {
     callers: CallStack,
     /// What the lookup of a tool that asks this one finds. `None` if it finds nothing.
     variant: Option<Arc<Variant>>,
-    /// Its settings, if a running tool has derived it. Only tools of the same run see them.
+    /// Its settings, if a running tool has derived it. Later tools may have captured it.
     derived: Option<Arc<Variant>>,
     /// Where its own lookup finds the tools that it asks.
     catalog: Catalog,
     /// Whether another program runs the function already, and has lost its claim with the node.
     is_resumed: bool,
+    /// How long ago another program has first asked, if it repeats its call.
+    waited: Duration,
     /// Whether it is nested, and has no `accept` of its own.
     inherits_accept: bool,
     place: Place,
@@ -130,6 +132,7 @@ impl<A, T, E> Clone for Tool<A, T, E> {
             derived: self.derived.clone(),
             catalog: self.catalog.clone(),
             is_resumed: self.is_resumed,
+            waited: self.waited,
             inherits_accept: self.inherits_accept,
             place: self.place,
             watcher: self.watcher.clone(),
@@ -283,6 +286,7 @@ impl<A, T, E> Tool<A, T, E> {
             derived: None,
             catalog: Catalog::now(host),
             is_resumed: false,
+            waited: Duration::ZERO,
             inherits_accept: false,
             place: Place::Here,
             watcher: None,
@@ -303,7 +307,6 @@ impl<A, T, E> Tool<A, T, E> {
             defined_in,
             sample_of: original.map_or_else(Weak::new, Arc::downgrade),
             sampled_in: OnceLock::new(),
-            is_derived: false,
             number: None,
         })
     }
@@ -314,16 +317,18 @@ impl<A, T, E> Tool<A, T, E> {
 
     /// Must be called after a setting was changed that a nested call would follow.
     fn changed(self) -> Self {
-        let Some(variant) = self.variant.as_ref().filter(|it| it.number.is_some()) else {
-            return self;
-        };
         let running = Running::current();
-        if running.is_under_way() && !running.is(&variant.defined_in) {
+        let is_derived = match &self.variant {
+            Some(it) if it.number.is_some() => {
+                running.is_under_way() && !running.is(&it.defined_in)
+            }
+            None if self.derived.is_some() => true,
+            // Notes and the tools of other programs are in no registry.
+            _ => return self,
+        };
+        if is_derived {
             // A running tool derives it from one that existed before; see `variants`.
-            return Self {
-                derived: self.to_variant(running).map(Variant::register_derived),
-                ..self
-            };
+            return Self { derived: self.to_variant(running).map(Variant::register), ..self };
         }
         self.registered(running)
     }
@@ -417,8 +422,12 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         // No lookup would notice if a running tool got another current directory.
         let is_untraceable = dir.is_relative() && Running::current().is_under_way();
         let workspace = Workspace::new(dir).chosen(Choice::Own).strict(self.workspace.is_strict());
-        let variant = self.variant.clone().filter(|_| !is_untraceable);
-        Self { workspace: Arc::new(workspace), variant, ..self.clone() }.changed()
+        let mut tool = Self { workspace: Arc::new(workspace), ..self.clone() }.changed();
+        if is_untraceable {
+            let variant = tool.variant.take();
+            tool.derived = tool.derived.or(variant);
+        }
+        tool
     }
 
     /// The same tool, but it hashes its files at every lookup. By default an unchanged size and

@@ -65,7 +65,7 @@ pub(super) const INCOMPLETE: EvalError = EvalError::Limit(LimitHit::Depth { boun
 pub(super) const OLDER_NODE: &str = "is refreshed or forgotten on a node of an earlier release, \
     so an older answer may come back; restart the node with this release";
 const UNKNOWN_TOOL: &str = "which is defined while it runs or belongs to another node, so its \
-    answer is not reused; define both tools beforehand, on one node";
+    answer is not reused; define both tools beforehand, on one node, with any relative directory";
 const AMBIGUOUS_TOOL: &str = "and several different tools have that name, so its answers are not \
     reused by other processes; drop the unused ones, or give them different names";
 

@@ -8,8 +8,8 @@
 //! What a running tool makes did not exist at its lookup:
 //!
 //! - A tool that it *derives*, as in `model.sample(n)`, keeps the variant that it came from. The
-//!   rest is the outer tool's own code, which its version covers. For the tools that the same run
-//!   defines, it is a variant of its own. Any other tool that asks it is not cached.
+//!   rest is the outer tool's own code, which its version covers. For the tools that may have
+//!   captured it, it is a variant of its own. Any other tool that asks it is not cached.
 //! - A *sample* that another task or thread takes during the run counts as derived, once the run
 //!   asks it. Other settings do not: they may be those of a variable that was bound anew.
 //! - A tool that it *defines* is hidden until the run has ended, except from the tools that may
@@ -106,8 +106,6 @@ pub(crate) struct Variant {
     pub(super) sample_of: Weak<Variant>,
     /// The run that has turned out to have taken that sample.
     pub(super) sampled_in: OnceLock<Running>,
-    /// Whether a run has only derived it from an earlier tool.
-    pub(super) is_derived: bool,
     /// Its place in the registry, if it has one.
     pub(super) number: Option<u64>,
 }
@@ -127,11 +125,6 @@ impl Variant {
             reads_cache: self.host.reads_cache(),
             has_tape: self.host.tape_path().is_some(),
         })
-    }
-
-    pub(super) fn register_derived(mut self) -> Arc<Self> {
-        self.is_derived = true;
-        self.register()
     }
 
     /// Adds the variant to the registry of its node.
@@ -223,9 +216,6 @@ impl Catalog {
         // Cloned under the lock and upgraded after it, since dropping a variant takes the lock.
         let all = Registry::of(host).lock().by_name.get(name).cloned().unwrap_or_default();
         let is_visible = |variant: &Arc<Variant>| {
-            if variant.is_derived {
-                return variant.defined_in.is(siblings);
-            }
             let run = variant.sampled_in.get().unwrap_or(&variant.defined_in);
             !run.is_under_way() || run.is(siblings) || variant.number <= after
         };

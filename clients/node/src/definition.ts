@@ -88,7 +88,7 @@ export interface Definition {
   copy: string;
   /** What the lookup of a tool that asks this one finds. */
   variant?: Variant<Definition>;
-  /** Its options, if a running tool has derived it. Only tools of the same run see them. */
+  /** Its options, if a running tool has derived it. Later tools may have captured it. */
   derived?: Variant<Definition>;
   /** Its directory, if a running tool has given it that. */
   derivedDir?: string;
@@ -162,16 +162,16 @@ export function withOptions(definition: Definition, options: Options, isNew = fa
     options: { ...rest, dir: dir && resolve(dir), tape: tape && resolve(tape) },
   };
   const run = defining();
-  if (run && options.dir !== undefined && !isAbsolute(options.dir)) {
-    // No lookup would notice if the running tool got another current directory.
-    other.variant = undefined;
-    other.derivedDir = other.options.dir;
-  } else if (isNew || !run || definition.variant?.definedIn === run) {
-    other.variant = registry.register(other.name, other);
+  const { name, variant } = definition;
+  // No lookup would notice if the running tool got another current directory.
+  const isUntraceable = run && options.dir !== undefined && !isAbsolute(options.dir);
+  if (!isUntraceable && (isNew || !run || variant?.definedIn === run)) {
+    other.variant = registry.register(name, other, variant);
     other.derived = other.derivedDir = undefined;
   } else {
-    other.derived = registry.register(other.name, other, true);
+    other.derived = registry.register(name, other, variant, true);
     if (options.dir !== undefined) other.derivedDir = other.options.dir;
+    if (isUntraceable) other.variant = undefined;
   }
   return other;
 }

@@ -59,6 +59,7 @@ export class Exchange {
   #parent?: Exchange;
   readonly #inherited: Options = {};
   #made?: Made;
+  readonly #started = performance.now();
   #response?: Response;
   /** The same call on the next node, made while the function still ran. */
   #resumed?: Promise<Response | undefined>;
@@ -394,8 +395,9 @@ export class Exchange {
     // The miss of a former key is not another one of the run.
     const told = { "=secrets": secrets(this.#tape), "=probe": this.#former && "yes" };
     const mayRepeat = this.#parent && this.question.policy !== "write-only";
-    const digest = { "=digest": mayRepeat ? "yes" : undefined };
-    const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...digest };
+    const waited = String(Math.floor(performance.now() - this.#started));
+    const repeated = { "=digest": mayRepeat ? "yes" : undefined, "=waited": waited };
+    const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...repeated };
     if (outer?.isMemoised) this.#made = { request: this.question.replayed, env };
     // The node passes settings on only from a caller that has its claim.
     const rest = JSON.stringify({ env, ...(parent ? { parent } : this.#inherited) });

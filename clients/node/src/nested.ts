@@ -13,7 +13,8 @@ export const CHECKOUT = "the path of the checkout";
 export const MODULE = "the module ";
 
 const UNKNOWN =
-  "which is defined while it runs, so its answer is not reused; define both beforehand";
+  "which is defined while it runs, so its answer is not reused; define both beforehand, with " +
+  "any relative `dir`";
 const AMBIGUOUS =
   "and several different tools have that name, so its answers are not reused by other " +
   "processes, and a switch between them is not noticed; give them different names";

@@ -34,6 +34,8 @@ export interface Variant<D> {
   definition: D;
   /** Later variants have higher numbers. */
   number: number;
+  /** The number of the variant that `tool` has made. Options capture nothing more. */
+  firstNumber: number;
   /** The run that has defined the tool. */
   definedIn?: Run;
   /** Whether that run has only derived it from an earlier tool. */
@@ -61,8 +63,10 @@ export class Registry<D> {
   #count = 0;
   readonly #collected = new FinalizationRegistry<() => void>((forget) => forget());
 
-  register(name: string, definition: D, isDerived = false): Variant<D> {
-    const variant = { definition, number: ++this.#count, definedIn: defining(), isDerived };
+  register(name: string, definition: D, base?: Variant<D>, isDerived = false): Variant<D> {
+    const number = ++this.#count;
+    const firstNumber = base?.firstNumber ?? number;
+    const variant = { definition, number, firstNumber, definedIn: defining(), isDerived };
     const all = this.#byName.get(name) ?? new Set<WeakRef<Variant<D>>>();
     const reference = new WeakRef(variant);
     this.#byName.set(name, all.add(reference));
@@ -78,7 +82,7 @@ export class Registry<D> {
     const all = [...(this.#byName.get(name) ?? [])].flatMap((it) => it.deref() ?? []);
     const known = all.filter((it) => {
       if (!it.definedIn || !to || it.definedIn === to.definedIn) return true;
-      return !it.isDerived && it.number < to.number;
+      return it.number < (it.isDerived ? to.firstNumber : to.number);
     });
     if (known.length === 0) return known;
     // A run that has ended may have put its own tool in the place of a known one.

@@ -3,7 +3,9 @@
 import asyncio
 import contextlib
 import decimal
+import inspect
 import os
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -543,6 +545,58 @@ def test_a_sample_that_outlives_its_run_confuses_no_lookup():
         return kept[-1]()
 
     assert vote() == vote.options(max_age=3600)() and len(kept) == 1
-    other = tool(observed=True, version=1, key=None, name="recount")(lambda: kept[0]())
-    with pytest.warns(match="not reused"):
-        assert [other.answer().origin, other.answer().origin] == ["computed"] * 2
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="it cannot see that a coroutine is made")
+def test_a_deadline_that_has_passed_is_not_cached():
+    budgets = [30, 0]
+
+    @tool(observed=True, version=1)
+    async def punctual():
+        return "answer"
+
+    @tool(observed=True, version=1, key=None)
+    async def hurried():
+        with contextlib.suppress(TimeoutError):
+            return await asyncio.wait_for(punctual(), budgets.pop())
+
+    assert inspect.iscoroutinefunction(punctual) and inspect.iscoroutinefunction(punctual.answer)
+    assert [asyncio.run(hurried()) for _ in range(3)] == [None, "answer", "answer"]
+
+
+def test_a_directory_in_the_same_repository_moves_along(tmp_path, monkeypatch):
+    program = """
+@evalmesh.tool(version=1, identity="beside", dir="../docs")
+def read(call):
+    return call.read_text("file")
+
+answer = evalmesh.tool(version=1, identity="beside")(lambda: read()).answer()
+print(answer.value, answer.origin)
+"""
+    for checkout, text, origin in (
+        ["a", "1", "computed"],
+        ["b", "1", "memory"],
+        ["c", "2", "computed"],
+    ):
+        for name in [".git", "docs", "app"]:
+            (tmp_path / checkout / name).mkdir(parents=True)
+        monkeypatch.chdir(tmp_path / checkout / "app")
+        Path("../docs/file").write_text(text)
+        assert python(program).split() == [text, origin]
+
+
+def test_a_waiter_measures_ages_from_its_first_request():
+    has_begun = threading.Event()
+    quote = tool(observed=True, version=1, name="quote", max_age=2)(lambda: os.urandom(4).hex())
+
+    @tool(observed=True, version=1, key=None)
+    def slow_report():
+        has_begun.set()
+        ran.append(quote())
+        time.sleep(2.5)
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(slow_report)
+        has_begun.wait()
+        slow_report()
+    assert len(ran) == 1

@@ -45,6 +45,7 @@ const COPY: &str = "=copy";
 const PARAMETERS: &str = "=parameters";
 const SECRETS: &str = "=secrets";
 const PROBE: &str = "=probe";
+const WAITED: &str = "=waited";
 const DIGEST: &str = "=digest";
 
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
@@ -194,7 +195,10 @@ impl Calls {
         let variant = variables.remove(VARIANT).flatten();
         let variant =
             variant.map(|json| self.variant(serde_json::from_str(&json).map_err(invalid)?));
+        let waited = variables.remove(WAITED).flatten().map_or(Ok(0), |millis| millis.parse());
+        let waited = waited.map_err(|_| invalid("`=waited` must be a number of milliseconds"))?;
         let surroundings = Surroundings {
+            waited: Duration::from_millis(waited),
             variant: variant.transpose()?,
             is_resumed: variables.remove(RESUMED).is_some(),
             tools: self.sent_tools(&mut variables)?,

@@ -81,17 +81,26 @@ impl<A, T, E> Tool<A, T, E> {
 impl Call {
     /// Calls another tool, which behaves as if it were called directly. This tool's result is then
     /// used only while that call would give the same answer.
-    pub async fn ask<A, T, E>(
+    pub fn ask<A, T, E>(
         &self,
         tool: &Tool<A, T, E>,
         arguments: &A,
-    ) -> Result<Called<T>, ToolFailure<E>>
+    ) -> impl Future<Output = Result<Called<T>, ToolFailure<E>>>
     where
         A: Serialize,
         T: DeserializeOwned,
         E: DeserializeOwned,
     {
+        // Counted at once, since a deadline that has passed may drop it before its first poll.
         self.tracked().unfinished += 1;
+        self.finish_asking(tool, arguments)
+    }
+
+    async fn finish_asking<A: Serialize, T: DeserializeOwned, E: DeserializeOwned>(
+        &self,
+        tool: &Tool<A, T, E>,
+        arguments: &A,
+    ) -> Result<Called<T>, ToolFailure<E>> {
         let nested = tool.nested_in(self)?;
         let answered = nested.answer(arguments).await?;
         let has_own_dir = tool.workspace.choice() == Choice::Own;

@@ -70,8 +70,13 @@ impl Command {
 
     /// Runs or replays the command with an empty standard input, and returns its status and output.
     /// Dropping the future kills it.
-    pub async fn output(self) -> io::Result<Output> {
-        let mut pending = Pending::new(&self.call);
+    pub fn output(self) -> impl Future<Output = io::Result<Output>> {
+        // Counted at once, as a nested call is.
+        let pending = Pending::new(&self.call);
+        self.output_of(pending)
+    }
+
+    async fn output_of(self, mut pending: Pending) -> io::Result<Output> {
         #[cfg(feature = "sim")]
         if let Some(process) = crate::simulated::current() {
             let output = stand_in::run(&*process, self).await?;

@@ -123,6 +123,13 @@ class Syntax:
 
     def function(self, name: str, function: Json) -> str:
         header = function["header"]
-        keywords = "async " * header["is_async"] + "unsafe " * header["is_unsafe"]
+        signature, is_async = function["sig"], header["is_async"]
+        match signature["output"]:
+            # To a caller, a bare `impl Future` is the same as `async`.
+            case {"impl_trait": [{"trait_bound": {"trait": {"path": "Future", "args": args}}}]}:
+                [output] = args["angle_bracketed"]["constraints"]
+                signature = signature | {"output": output["binding"]["equality"]["type"]}
+                is_async = True
+        keywords = "async " * is_async + "unsafe " * header["is_unsafe"]
         generics = self.generics(function["generics"])
-        return f"{keywords}fn {name}{generics}{self.call(function['sig'])}"
+        return f"{keywords}fn {name}{generics}{self.call(signature)}"

@@ -445,3 +445,39 @@ async fn two_handles_of_one_directory_know_each_others_tools() {
     asks.call(&()).await.unwrap();
     assert_ne!(asks.call(&()).await.unwrap().origin, Origin::Computed);
 }
+
+#[tokio::test]
+async fn a_call_that_is_dropped_before_its_first_poll_counts() {
+    let node = Node::builder().start().unwrap();
+    let inner = node.tool("inner", 1, async |_: Call, (): ()| Ok::<_, ToolError>(())).pure();
+    let outer = node.tool("outer", 1, move |call: Call, (): ()| {
+        drop(call.ask(&inner, &()));
+        async { Ok::<_, ToolError>("timed out".to_owned()) }
+    });
+    assert_eq!(outer.observed().key(&()).call(&()).await.unwrap().id, None);
+}
+
+#[tokio::test]
+async fn a_tool_around_a_derived_one_does_not_get_the_answer_of_the_original() {
+    type Probe = Tool<(), bool, ToolError>;
+    fn around(node: &Node, inner: Probe) -> Probe {
+        let ask = move |call: Call, (): ()| {
+            let inner = inner.clone();
+            async move { Ok(call.ask(&inner, &()).await?.value) }
+        };
+        node.tool("around", 1, ask).key(&())
+    }
+    let node = Node::builder().start().unwrap();
+    let probe = node.tool("probe", 1, async |call: Call, (): ()| Ok(call.exists("lib.rs").await?));
+    assert!(!around(&node, probe.clone()).call(&()).await.unwrap().value);
+    let own = node.clone();
+    let run: Probe = node.tool("run", 1, move |call: Call, (): ()| {
+        let (node, probe) = (own.clone(), probe.clone());
+        async move {
+            let derived = probe.in_dir("src");
+            let outer = std::thread::spawn(move || around(&node, derived)).join().unwrap();
+            Ok(call.ask(&outer, &()).await?.value)
+        }
+    });
+    assert!(run.key(&()).call(&()).await.unwrap().value);
+}

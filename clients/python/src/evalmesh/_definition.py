@@ -117,7 +117,7 @@ class Definition:
         self.copy = os.urandom(16).hex()
         self._is_new = True
         self._has_derived_dir = False
-        # Its options, if a running tool has derived it. Only tools of the same run see them.
+        # Its options, if a running tool has derived it. Later tools may have captured it.
         self.derived: _variants.Variant | None = None
         self._hints: dict[str, Any] | None = None
         self._read_signature(set(ignore))
@@ -178,6 +178,8 @@ class Definition:
         code = self.inner.__code__
         site = (code.co_filename, code.co_firstlineno)
         variant = _variants.Variant({**self.fields, **other.options}, self.identity, site)
+        if self.variant:
+            variant.first_number = self.variant.first_number
         if self.variant and options.keys() == {"sample"}:
             variant.sample_of = weakref.ref(self.variant)
         if self._is_new or not run or (self.variant and self.variant.defined_in() is run):
@@ -187,7 +189,7 @@ class Definition:
             other._has_derived_dir |= "dir" in options
         if run and "dir" in options and not os.path.isabs(options["dir"]):
             # No lookup would notice if the running tool got another current directory.
-            other.variant = None
+            other.variant, other.derived = None, variant
         return other
 
     def derived_dir(self) -> str | None:

@@ -67,7 +67,7 @@ class Exchange:
         self, tool: Definition, args: tuple[Any, ...], kwargs: dict[str, Any], blocking: bool
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
-        self._process = os.getpid()
+        self._process, self._started = os.getpid(), time.monotonic()
         self._begin()
 
     def _begin(self) -> None:
@@ -77,7 +77,7 @@ class Exchange:
         self._given: list[Any] = []
         self._repeated: list[Any] = []
         # The nested calls whose results the function has not been given.
-        self._open_children: set[Exchange] = set()
+        self.open_calls: set[object] = set()
         # The futures of its tasks in thread pools, which may not have reached their calls yet.
         self.open_tasks: set[Any] = set()
         parent: Exchange | None = _variants.current.get()
@@ -107,7 +107,7 @@ class Exchange:
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
             self._parent._has_children = True
-            self._parent._open_children.add(self)
+            self._parent.open_calls.add(self)
         self.answer: Answer[Any] | None = None
         self._response: Connection | None = None
         self._claim: tuple[_http.Address, str] | None = None
@@ -130,7 +130,7 @@ class Exchange:
         if self._parent and self._parent.is_memoised and self._made:
             self._parent._calls.append(self._made)
         if self._parent:
-            self._parent._open_children.discard(self)
+            self._parent.open_calls.discard(self)
 
     def permit(self) -> contextlib.AbstractAsyncContextManager[None]:
         return _permits.permit(self._parent)
@@ -207,6 +207,8 @@ class Exchange:
 
     async def _open(self) -> Connection:
         body = self._body()
+        if self._made:
+            body["env"]["=waited"] = str(int((time.monotonic() - self._started) * 1000))
         self._made = _nested.Made(self.request | {"env": body["env"]})
         try:
             return await _node.post("/v1/calls", body, self._blocking)
@@ -482,7 +484,7 @@ class Exchange:
         if was_suspended and (self._claim or self._is_lost) and self._has_other_arguments():
             self._give_up(TypeError(_CHANGED))
         if self._claim or self._is_lost:
-            self._is_volatile |= bool(self._open_children)
+            self._is_volatile |= bool(self.open_calls)
             tasks = self.open_tasks.copy()
             if self.is_memoised and any(task.cancelled() or not task.done() for task in tasks):
                 self._is_volatile = True

@@ -9,7 +9,10 @@ from ._definition import Definition, with_environment
 from ._values import to_json
 from ._variants import TOOL_PREFIX, Run, Variant
 
-_UNKNOWN = "which is defined while it runs, so its answer is not reused; define both beforehand"
+_UNKNOWN = (
+    "which is defined while it runs, so its answer is not reused; define both beforehand, with any "
+    "relative `dir`"
+)
 _AMBIGUOUS = (
     "and several different tools have that name, so its answers are not reused by other "
     "processes, and a switch between them is not noticed; give them different names"

@@ -2,10 +2,14 @@
 
 import contextlib
 import functools
+import inspect
+import sys
 import threading
+import types
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
+from . import _variants
 from ._bindings import TOOL
 from ._call import Call
 from ._definition import NO_KEY, Answer, Definition, Options
@@ -152,8 +156,9 @@ def _wrap(base: Definition, options: Options) -> Any:
     if tool.is_stream:
         wrapper = async_generator if tool.is_async_stream else generator
     else:
-        wrapper = coroutine if tool.is_async else function
+        wrapper = _counted_at_once(coroutine) if tool.is_async else function
     functools.update_wrapper(wrapper, tool.function)
+    coroutine.__name__, coroutine.__qualname__ = wrapper.__name__, wrapper.__qualname__
     setattr(wrapper, TOOL, tool)
     wrapper.__signature__ = tool.signature
     wrapper.__annotations__ = dict(tool.annotations)
@@ -161,8 +166,25 @@ def _wrap(base: Definition, options: Options) -> Any:
     wrapper.sample = lambda number: _wrap(tool, {"sample": number})
     wrapper.forget = functools.partial(_forget, tool)
     if not tool.is_stream:
-        wrapper.answer = functools.partial(_answer_async if tool.is_async else _answer, tool)
+        answer = _counted_at_once(_answer_async) if tool.is_async else _answer
+        wrapper.answer = functools.partial(answer, tool)
     return wrapper
+
+
+def _counted_at_once(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Tells a running tool of a call when its coroutine is made.
+
+    With a deadline that has passed, `asyncio.wait_for` drops that before any of its code runs.
+    """
+    if sys.implementation.name != "cpython" or sys.version_info < (3, 11):
+        return function
+
+    def start(*args: Any, **kwargs: Any) -> Any:
+        return _variants.announce(function, args, kwargs)
+
+    # Frameworks look for this flag. Since 3.11, a call does not.
+    code = start.__code__.replace(co_flags=start.__code__.co_flags | inspect.CO_COROUTINE)
+    return types.FunctionType(code, globals(), closure=start.__closure__)
 
 
 def _forget(tool: Definition, /, *args: Any, **kwargs: Any) -> bool:

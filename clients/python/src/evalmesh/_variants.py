@@ -5,11 +5,10 @@ lookup does not run it, and so takes all tools with those names. A variant is a 
 options.
 
 What a running tool makes did not exist at its lookup. A tool that it derives with `options` or
-`sample` keeps the variant that it came from, and only the tools that the same run defines see it.
-One that it defines is hidden until the run has ended, except from the tools that may have captured
-it: its siblings, and all that are defined later. A sample that another thread takes during a run
-counts as derived once the run asks it. Other options do not: they may be those of a variable that
-was bound anew.
+`sample` keeps the variant that it came from. Its own is seen only by the tools that may have
+captured it: its siblings, and all that are defined later. So is a tool that it defines, until the
+run has ended. A sample that another thread takes during a run counts as derived once the run asks
+it. Other options do not: they may be those of a variable that was bound anew.
 
 The run of a volatile or effectful tool is never reused, and may bind variables anew. So what it
 makes counts as made outside any run.
@@ -23,7 +22,7 @@ import itertools
 import os
 import threading
 import weakref
-from collections.abc import AsyncGenerator, Awaitable, Generator, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
 from typing import Any, Protocol
 
 from ._identity import Identity
@@ -36,6 +35,7 @@ class Run(Protocol):
 
     is_closed: bool
     is_memoised: bool
+    open_calls: set[object]
 
     def note_volatile(self) -> None: ...
 
@@ -133,6 +133,21 @@ def follow_pools() -> None:
     ThreadPoolExecutor.submit = submit_nested  # type: ignore[method-assign]
 
 
+def announce(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """Makes a coroutine, which is an open call of the running tool until it begins as its part."""
+    if not (run := running()):
+        return function(*args, **kwargs)
+    open_calls, token = run.open_calls, object()
+    open_calls.add(token)
+
+    async def nested_call() -> Any:
+        if running() is run:
+            open_calls.discard(token)
+        return await function(*args, **kwargs)
+
+    return nested_call()
+
+
 def continue_in(run: Run, result: Any) -> Any:
     """Lets a coroutine or generator be part of a run. Its code has not begun yet."""
     if inspect.iscoroutine(result):
@@ -186,6 +201,8 @@ class Variant:
         """Registers it, also in a worker that its tool is sent to."""
         self.settings, self.identity, self.site = state
         self.number = next_number()
+        # The number of the variant that the decorator has made. Options capture nothing more.
+        self.first_number = self.number
         self.is_derived = False
         self.sample_of: weakref.ref[Variant] | None = None
         run = running()
@@ -205,7 +222,7 @@ class Variant:
 
     def is_visible(self, to: "Variant") -> bool:
         if self.is_derived:
-            return self._defined_in == to._defined_in
+            return self.number < to.first_number or self._defined_in == to._defined_in
         return self.number < to.number or self.defined_in() in (None, to.defined_in())
 
     def original(self, run: Run) -> "Variant | None":
