@@ -1,7 +1,7 @@
 //! Measures how fast agents run on a simulated fleet, on one core.
 //!
 //! ```sh
-//! cargo bench --no-default-features --features node,sim --bench sim_agents
+//! cargo bench --profile sim --no-default-features --features node,sim --bench sim_agents
 //! ```
 
 #![expect(clippy::disallowed_methods, reason = "it measures time")]

@@ -85,50 +85,64 @@ impl fmt::Debug for Call {
 
 impl Call {
     /// The content of a file.
-    pub async fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-        let read = |path: &Path| fs::read(path);
-        self.tracked_read(RootKind::Content, path.as_ref(), read, |content| {
-            fingerprint::of_bytes(content.as_deref())
+    pub fn read(&self, path: impl AsRef<Path>) -> impl Future<Output = io::Result<Vec<u8>>> {
+        self.counted(async move {
+            let read = |path: &Path| fs::read(path);
+            self.tracked_read(RootKind::Content, path.as_ref(), read, |content| {
+                fingerprint::of_bytes(content.as_deref())
+            })
+            .await
         })
-        .await
     }
 
     /// The content of a text file.
-    pub async fn read_to_string(&self, path: impl AsRef<Path>) -> io::Result<String> {
-        let bytes = self.read(path).await?;
-        String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    pub fn read_to_string(
+        &self,
+        path: impl AsRef<Path>,
+    ) -> impl Future<Output = io::Result<String>> {
+        self.counted(async move {
+            let bytes = self.read(path).await?;
+            String::from_utf8(bytes)
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        })
     }
 
     /// The sorted names in a directory. Those of subdirectories end with a slash.
-    pub async fn list(&self, dir: impl AsRef<Path>) -> io::Result<Vec<String>> {
-        self.tracked_read(RootKind::Directory, dir.as_ref(), workspace::list, |listed| {
-            fingerprint::of_names(listed.as_deref())
+    pub fn list(&self, dir: impl AsRef<Path>) -> impl Future<Output = io::Result<Vec<String>>> {
+        self.counted(async move {
+            self.tracked_read(RootKind::Directory, dir.as_ref(), workspace::list, |listed| {
+                fingerprint::of_names(listed.as_deref())
+            })
+            .await
         })
-        .await
     }
 
     /// The sorted paths in the tool's directory that match a pattern such as `src/**/*.rs`.
-    pub async fn glob(&self, pattern: &str) -> io::Result<Vec<String>> {
-        let (workspace, name) = (Arc::clone(&self.workspace), pattern.to_owned());
-        let dependency = Dependency { kind: RootKind::Glob, name: name.clone() };
-        let names = self.blocking(move || workspace.glob(&name)).await?;
-        self.tracked().insert(dependency, fingerprint::of_names(names.as_deref()));
-        names
+    pub fn glob(&self, pattern: &str) -> impl Future<Output = io::Result<Vec<String>>> {
+        self.counted(async move {
+            let (workspace, name) = (Arc::clone(&self.workspace), pattern.to_owned());
+            let dependency = Dependency { kind: RootKind::Glob, name: name.clone() };
+            let names = self.blocking(move || workspace.glob(&name)).await?;
+            self.tracked().insert(dependency, fingerprint::of_names(names.as_deref()));
+            names
+        })
     }
 
     /// Whether there is a file or directory at a path.
-    pub async fn exists(&self, path: impl AsRef<Path>) -> io::Result<bool> {
-        let read = |path: &Path| fs::metadata(path);
-        let metadata =
-            self.tracked_read(RootKind::Type, path.as_ref(), read, |result| match result {
-                Ok(metadata) => fingerprint::of_type(Ok(metadata.clone())),
-                Err(error) => fingerprint::of_type(Err(error.kind().into())),
-            });
-        match metadata.await {
-            Ok(_) => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(error),
-        }
+    pub fn exists(&self, path: impl AsRef<Path>) -> impl Future<Output = io::Result<bool>> {
+        self.counted(async move {
+            let read = |path: &Path| fs::metadata(path);
+            let metadata =
+                self.tracked_read(RootKind::Type, path.as_ref(), read, |result| match result {
+                    Ok(metadata) => fingerprint::of_type(Ok(metadata.clone())),
+                    Err(error) => fingerprint::of_type(Err(error.kind().into())),
+                });
+            match metadata.await {
+                Ok(_) => Ok(true),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+                Err(error) => Err(error),
+            }
+        })
     }
 
     /// An environment variable of this process.
@@ -190,6 +204,16 @@ impl Call {
     /// [blocking tools](crate::Node::blocking_tool): in async code use `.await`.
     pub fn wait<T>(&self, future: impl Future<Output = T>) -> T {
         crate::node::block_on(future)
+    }
+
+    /// Counts a read at once, since a deadline that has passed may drop it before its first poll.
+    fn counted<F: Future>(&self, read: F) -> impl Future<Output = F::Output> {
+        self.tracked().unfinished += 1;
+        async move {
+            let outcome = read.await;
+            self.tracked().finish();
+            outcome
+        }
     }
 
     /// Runs `read` on a blocking thread, and tracks the path with the fingerprint of the result.

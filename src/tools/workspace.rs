@@ -56,7 +56,7 @@ const ELSEWHERE: &str = "=in ";
 
 #[derive(Serialize, Deserialize)]
 struct Elsewhere {
-    /// As [`Workspace::relative`] names it.
+    /// Relative to the outer workspace, if it is inside.
     dir: PathBuf,
     strict: bool,
     #[serde(flatten)]
@@ -139,21 +139,10 @@ impl Workspace {
         (self.choice == Choice::Own).then_some(&self.root)
     }
 
-    /// How this workspace names a directory: relative to itself if it is inside or in the same
-    /// repository, so that copies of both share their answers.
-    pub(super) fn relative(&self, dir: &Path) -> PathBuf {
-        let mut up = PathBuf::new();
-        for ancestor in self.root.ancestors() {
-            if let Ok(down) = dir.strip_prefix(ancestor) {
-                // After a symlink, `..` leads somewhere else.
-                let moves_along = ancestor == self.root
-                    || (ancestor.ancestors().any(|it| it.join(".git").exists())
-                        && self.root.canonicalize().is_ok_and(|real| real == self.root));
-                return if moves_along { up.join(down) } else { dir.to_owned() };
-            }
-            up.push("..");
-        }
-        dir.to_owned()
+    /// How this workspace names a directory: relative to itself if it is inside, so that copies of
+    /// both share their answers.
+    pub(super) fn relative<'a>(&self, dir: &'a Path) -> &'a Path {
+        dir.strip_prefix(&self.root).unwrap_or(dir)
     }
 
     /// What a dependency of a tool in the workspace `inner` is called in this one. `None` if the

@@ -29,7 +29,7 @@ import { type Address, type Event, type Response, post, postTo } from "./node.js
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
 import { decode, encodeResult } from "./values.js";
-import { current, running } from "./variants.js";
+import { type Run, current, running } from "./variants.js";
 
 /** An item of a cached stream. */
 type Found = { item: unknown } | undefined;
@@ -121,6 +121,10 @@ export class Exchange {
 
   get isMemoised(): boolean {
     return this.#tool.isMemoised;
+  }
+
+  isWithin(run: Run): boolean {
+    return this === run || (this.#parent?.isWithin(run) ?? false);
   }
 
   withPermit<T>(work: () => Promise<T>): Promise<T> {

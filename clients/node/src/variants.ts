@@ -24,6 +24,8 @@ export interface Run {
   readonly isMemoised: boolean;
   /** Its own `accept`, or else that of its caller. */
   readonly accept: string | undefined;
+  /** Whether it is that run, or is nested in it. */
+  isWithin(run: Run): boolean;
   /** The function has used something that cannot be tracked. */
   noteVolatile(): void;
   /** The function runs the wasm module at this path. */
@@ -34,8 +36,8 @@ export interface Variant<D> {
   definition: D;
   /** Later variants have higher numbers. */
   number: number;
-  /** The number of the variant that `tool` has made. Options capture nothing more. */
-  firstNumber: number;
+  /** The call in which `tool` has made it. Later options capture nothing more. */
+  origin?: Run;
   /** The run that has defined the tool. */
   definedIn?: Run;
   /** Whether that run has only derived it from an earlier tool. */
@@ -65,8 +67,8 @@ export class Registry<D> {
 
   register(name: string, definition: D, base?: Variant<D>, isDerived = false): Variant<D> {
     const number = ++this.#count;
-    const firstNumber = base?.firstNumber ?? number;
-    const variant = { definition, number, firstNumber, definedIn: defining(), isDerived };
+    const origin = base ? base.origin : current.getStore();
+    const variant = { definition, number, origin, definedIn: defining(), isDerived };
     const all = this.#byName.get(name) ?? new Set<WeakRef<Variant<D>>>();
     const reference = new WeakRef(variant);
     this.#byName.set(name, all.add(reference));
@@ -82,7 +84,7 @@ export class Registry<D> {
     const all = [...(this.#byName.get(name) ?? [])].flatMap((it) => it.deref() ?? []);
     const known = all.filter((it) => {
       if (!it.definedIn || !to || it.definedIn === to.definedIn) return true;
-      return it.number < (it.isDerived ? to.firstNumber : to.number);
+      return it.isDerived ? to.origin?.isWithin(it.definedIn) : it.number < to.number;
     });
     if (known.length === 0) return known;
     // A run that has ended may have put its own tool in the place of a known one.

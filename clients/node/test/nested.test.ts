@@ -176,7 +176,9 @@ test("nested calls share one limit", async () => {
 test("a later copy of the outer tool does not see the samples of earlier runs", async () => {
   const options = { observed: true, version: 1, key: null };
   const ballot = tool("ballot", () => Math.random(), options);
-  const vote = tool("vote", () => ballot.sample(1)(), options);
+  const ask = () => ballot.sample(1)();
+  const vote = tool("vote", ask, options);
   await vote();
+  equal((await tool("vote", ask, options).answer()).origin, "memory");
   equal((await vote.options({ maxAge: 3600 }).answer()).origin, "memory");
 });

@@ -548,41 +548,28 @@ def test_a_sample_that_outlives_its_run_confuses_no_lookup():
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="it cannot see that a coroutine is made")
-def test_a_deadline_that_has_passed_is_not_cached():
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_a_deadline_that_has_passed_is_not_cached(is_stream):
     budgets = [30, 0]
 
     @tool(observed=True, version=1)
     async def punctual():
         return "answer"
 
-    @tool(observed=True, version=1, key=None)
+    @tool(observed=True, version=1)
+    async def punctual_items():
+        yield "answer"
+
+    @tool(observed=True, version=1, key=is_stream)
     async def hurried():
         with contextlib.suppress(TimeoutError):
-            return await asyncio.wait_for(punctual(), budgets.pop())
+            if not is_stream:
+                return await asyncio.wait_for(punctual(), budgets.pop())
+            items = punctual_items()
+            return await asyncio.wait_for(anext(items), budgets.pop()) + await anext(items, "")
 
     assert inspect.iscoroutinefunction(punctual) and inspect.iscoroutinefunction(punctual.answer)
     assert [asyncio.run(hurried()) for _ in range(3)] == [None, "answer", "answer"]
-
-
-def test_a_directory_in_the_same_repository_moves_along(tmp_path, monkeypatch):
-    program = """
-@evalmesh.tool(version=1, identity="beside", dir="../docs")
-def read(call):
-    return call.read_text("file")
-
-answer = evalmesh.tool(version=1, identity="beside")(lambda: read()).answer()
-print(answer.value, answer.origin)
-"""
-    for checkout, text, origin in (
-        ["a", "1", "computed"],
-        ["b", "1", "memory"],
-        ["c", "2", "computed"],
-    ):
-        for name in [".git", "docs", "app"]:
-            (tmp_path / checkout / name).mkdir(parents=True)
-        monkeypatch.chdir(tmp_path / checkout / "app")
-        Path("../docs/file").write_text(text)
-        assert python(program).split() == [text, origin]
 
 
 def test_a_waiter_measures_ages_from_its_first_request():
@@ -600,3 +587,25 @@ def test_a_waiter_measures_ages_from_its_first_request():
         has_begun.wait()
         slow_report()
     assert len(ran) == 1
+
+
+def test_only_tools_below_a_run_see_what_it_has_derived():
+    kept = []
+    lot = tool(observed=True, version=1, name="lot")(lambda: os.urandom(4).hex())
+
+    def around(inner):
+        return tool(observed=True, version=1, key=None, name="raffle")(lambda: inner())
+
+    @tool(volatile=True)
+    def step():
+        return around(kept[0])()
+
+    @tool(observed=True, version=1, key=None)
+    def second_lot():
+        kept.append(lot.sample(1))
+        return step()
+
+    first = around(lot)()
+    with pytest.warns(match="several different tools"):
+        assert second_lot() != first
+    assert around(lot).answer().origin == "memory"

@@ -53,6 +53,17 @@ impl Host {
         Ok(self.record_of(id).await?.is_some_and(|record| self.is_recent(&record)))
     }
 
+    /// Retracts this node's answer to question `id` if it is older than [`Self::max_age`].
+    pub(crate) async fn retract_if_expired(&self, id: ContentId) -> Result<(), EvalError> {
+        if self.settings.max_age.is_some()
+            && let Some(old) = self.record_of(id).await?
+            && !self.is_recent(&old)
+        {
+            self.retract(id, old.answer()).await?;
+        }
+        Ok(())
+    }
+
     fn is_recent(&self, record: &Record) -> bool {
         self.settings.max_age.is_none_or(|max_age| record.is_fresh(self.now(), max_age))
     }

@@ -194,7 +194,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 continue;
             }
             let hit = Hit { question: question.clone(), answer };
-            let verdict = if not_before > 0 {
+            let has_calls = hit.question.fingerprints.contains_key(&Dependency::nested());
+            let verdict = if self.is_resumed && has_calls {
+                // A check might wait for this run's own inner call, while others take the lease.
+                Verdict::Outdated
+            } else if not_before > 0 {
                 self.judge_recent(&hit.answer, asked).await?
             } else {
                 self.judge(&hit, asked).await?

@@ -55,6 +55,10 @@ pub(in crate::tools) async fn record(
     let (local, kind, id) = (host.clone(), question.request.kind(), full_question.id);
     let keep = move || local.argument_copies().add(&kind, id, &local.redact(&arguments));
     drop(host.blocking(keep).await);
+    if !lists.is_empty() && full_question.request.class.is_reproducible() {
+        // The lookup has not come this far, and of such answers the first would stay.
+        Box::pin(host.retract_if_expired(id)).await?;
+    }
     // Backwards, so that no list leads to an answer that is not there yet.
     for (list, request) in lists.into_iter().rev() {
         host.record_evaluated(request, evaluated).await?;

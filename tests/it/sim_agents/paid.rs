@@ -509,3 +509,32 @@ fn a_late_list_of_inputs_does_not_restart_a_cheap_tool() {
         assert_eq!((called.value, called.id.is_some(), fleet.evaluations("read")), (true, true, 2));
     });
 }
+
+#[test]
+fn an_expired_reader_is_renewed_by_a_node_that_lacks_its_list() {
+    let report = async |node: Host| {
+        let read = async |call: Call, (): ()| {
+            sleep(Duration::from_millis(200)).await;
+            Ok::<_, ToolError>(call.exists("file").await?)
+        };
+        let read = node.tool("read", 1, read).max_age(Duration::from_secs(20));
+        let report = node.tool("report", 1, move |call: Call, (): ()| {
+            let read = read.clone();
+            async move {
+                sleep(Duration::from_secs(2)).await;
+                Ok::<_, ToolError>(call.ask(&read, &()).await?.value)
+            }
+        });
+        report.observed().key(&()).call(&()).await.unwrap();
+    };
+    sim::fleet(2).seeds(3).run(async |fleet| {
+        fleet.spawn(0, report).join().await;
+        fleet.spawn(1, report).join().await;
+        fleet.crash(0);
+        fleet.sleep(Duration::from_secs(30)).await;
+        for _ in 0..2 {
+            fleet.spawn(1, report).join().await;
+        }
+        assert_eq!(fleet.evaluations("report"), 2);
+    });
+}

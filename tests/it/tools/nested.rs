@@ -450,11 +450,18 @@ async fn two_handles_of_one_directory_know_each_others_tools() {
 async fn a_call_that_is_dropped_before_its_first_poll_counts() {
     let node = Node::builder().start().unwrap();
     let inner = node.tool("inner", 1, async |_: Call, (): ()| Ok::<_, ToolError>(())).pure();
-    let outer = node.tool("outer", 1, move |call: Call, (): ()| {
-        drop(call.ask(&inner, &()));
+    let outer = node.tool("outer", 1, move |call: Call, reads: bool| {
+        if reads {
+            drop(call.read("file"));
+        } else {
+            drop(call.ask(&inner, &()));
+        }
         async { Ok::<_, ToolError>("timed out".to_owned()) }
     });
-    assert_eq!(outer.observed().key(&()).call(&()).await.unwrap().id, None);
+    let outer = outer.observed().key(&());
+    for reads in [false, true] {
+        assert_eq!(outer.call(&reads).await.unwrap().id, None);
+    }
 }
 
 #[tokio::test]

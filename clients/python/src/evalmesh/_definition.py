@@ -179,7 +179,7 @@ class Definition:
         site = (code.co_filename, code.co_firstlineno)
         variant = _variants.Variant({**self.fields, **other.options}, self.identity, site)
         if self.variant:
-            variant.first_number = self.variant.first_number
+            variant.origin = self.variant.origin
         if self.variant and options.keys() == {"sample"}:
             variant.sample_of = weakref.ref(self.variant)
         if self._is_new or not run or (self.variant and self.variant.defined_in() is run):
@@ -191,6 +191,11 @@ class Definition:
             # No lookup would notice if the running tool got another current directory.
             other.variant, other.derived = None, variant
         return other
+
+    def may_change(self) -> bool:
+        """Whether the same code and arguments may get another answer later."""
+        is_fixed = self.fields["class"] == "pure" and "max_age" not in self.options
+        return self.call_index is not None or not is_fixed
 
     def derived_dir(self) -> str | None:
         """Its directory, if a running tool has given it that."""

@@ -132,6 +132,12 @@ class Exchange:
         if self._parent:
             self._parent.open_calls.discard(self)
 
+    def stack(self) -> "list[Exchange]":
+        stack = [self]
+        while parent := stack[-1]._parent:
+            stack.append(parent)
+        return stack
+
     def permit(self) -> contextlib.AbstractAsyncContextManager[None]:
         return _permits.permit(self._parent)
 

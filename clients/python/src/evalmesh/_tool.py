@@ -132,13 +132,70 @@ def _wrap(base: Definition, options: Options) -> Any:
     def function(*args: Any, **kwargs: Any) -> Any:
         return _answer(tool, *args, **kwargs).value
 
-    async def coroutine(*args: Any, **kwargs: Any) -> Any:
-        return (await _answer_async(tool, *args, **kwargs)).value
-
     def generator(*args: Any, **kwargs: Any) -> Any:
         return (yield from _stream(tool, args, kwargs))
 
+    wrapper: Any
+    if tool.is_stream:
+        wrapper = _counted_at_once(_async_generator, tool) if tool.is_async_stream else generator
+    else:
+        wrapper = _counted_at_once(_coroutine, tool) if tool.is_async else function
+    functools.update_wrapper(wrapper, tool.function)
+    setattr(wrapper, TOOL, tool)
+    wrapper.__signature__ = tool.signature
+    wrapper.__annotations__ = dict(tool.annotations)
+    wrapper.options = lambda **options: _wrap(tool, options)
+    wrapper.sample = lambda number: _wrap(tool, {"sample": number})
+    wrapper.forget = functools.partial(_forget, tool)
+    if tool.is_async:
+        wrapper.answer = _counted_at_once(_answering_coroutine, tool)
+    elif not tool.is_stream:
+        wrapper.answer = functools.partial(_answer, tool)
+    return wrapper
+
+
+def _counted_at_once(
+    make: Callable[[Definition, Callable[[], None]], Any], tool: Definition
+) -> Any:
+    """Tells a running tool of a call when its coroutine or async generator is made.
+
+    With a deadline that has passed, `asyncio.wait_for` drops that before any of its code runs.
+    `make` returns the async function, which first calls the second argument.
+    """
+    plain = make(tool, lambda: None)
+    if sys.implementation.name != "cpython" or sys.version_info < (3, 11):
+        return plain
+
+    def start(*args: Any, **kwargs: Any) -> Any:
+        started = make(tool, _variants.announce_call())(*args, **kwargs)
+        started.__name__, started.__qualname__ = tool.inner.__name__, tool.inner.__qualname__
+        return started
+
+    # Frameworks look for these flags. Since 3.11, a call does not.
+    kind = plain.__code__.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR)
+    code = start.__code__.replace(co_flags=start.__code__.co_flags | kind)
+    return types.FunctionType(code, globals(), closure=start.__closure__)
+
+
+def _coroutine(tool: Definition, begin: Callable[[], None]) -> Any:
+    async def coroutine(*args: Any, **kwargs: Any) -> Any:
+        begin()
+        return (await _answer_async(tool, *args, **kwargs)).value
+
+    return coroutine
+
+
+def _answering_coroutine(tool: Definition, begin: Callable[[], None]) -> Any:
+    async def answer(*args: Any, **kwargs: Any) -> Any:
+        begin()
+        return await _answer_async(tool, *args, **kwargs)
+
+    return answer
+
+
+def _async_generator(tool: Definition, begin: Callable[[], None]) -> Any:
     async def async_generator(*args: Any, **kwargs: Any) -> Any:
+        begin()
         stream: Any = _stream_async(tool, args, kwargs)
         async with contextlib.aclosing(stream):
             advance = anext(stream)
@@ -152,39 +209,7 @@ def _wrap(base: Definition, options: Options) -> Any:
                 except Exception as error:  # noqa: BLE001 (it is passed on)
                     advance = stream.athrow(error)
 
-    wrapper: Any
-    if tool.is_stream:
-        wrapper = async_generator if tool.is_async_stream else generator
-    else:
-        wrapper = _counted_at_once(coroutine) if tool.is_async else function
-    functools.update_wrapper(wrapper, tool.function)
-    coroutine.__name__, coroutine.__qualname__ = wrapper.__name__, wrapper.__qualname__
-    setattr(wrapper, TOOL, tool)
-    wrapper.__signature__ = tool.signature
-    wrapper.__annotations__ = dict(tool.annotations)
-    wrapper.options = lambda **options: _wrap(tool, options)
-    wrapper.sample = lambda number: _wrap(tool, {"sample": number})
-    wrapper.forget = functools.partial(_forget, tool)
-    if not tool.is_stream:
-        answer = _counted_at_once(_answer_async) if tool.is_async else _answer
-        wrapper.answer = functools.partial(answer, tool)
-    return wrapper
-
-
-def _counted_at_once(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Tells a running tool of a call when its coroutine is made.
-
-    With a deadline that has passed, `asyncio.wait_for` drops that before any of its code runs.
-    """
-    if sys.implementation.name != "cpython" or sys.version_info < (3, 11):
-        return function
-
-    def start(*args: Any, **kwargs: Any) -> Any:
-        return _variants.announce(function, args, kwargs)
-
-    # Frameworks look for this flag. Since 3.11, a call does not.
-    code = start.__code__.replace(co_flags=start.__code__.co_flags | inspect.CO_COROUTINE)
-    return types.FunctionType(code, globals(), closure=start.__closure__)
+    return async_generator
 
 
 def _forget(tool: Definition, /, *args: Any, **kwargs: Any) -> bool:

@@ -5,10 +5,10 @@ lookup does not run it, and so takes all tools with those names. A variant is a 
 options.
 
 What a running tool makes did not exist at its lookup. A tool that it derives with `options` or
-`sample` keeps the variant that it came from. Its own is seen only by the tools that may have
-captured it: its siblings, and all that are defined later. So is a tool that it defines, until the
-run has ended. A sample that another thread takes during a run counts as derived once the run asks
-it. Other options do not: they may be those of a variable that was bound anew.
+`sample` keeps the variant that it came from. Its own is seen only by the tools that are defined in
+that run or below it. A tool that it defines is hidden until the run has ended, except from its
+siblings and all later tools. A sample that another thread takes during a run counts as derived once
+the run asks it. Other options do not: they may be those of a variable that was bound anew.
 
 The run of a volatile or effectful tool is never reused, and may bind variables anew. So what it
 makes counts as made outside any run.
@@ -23,7 +23,7 @@ import os
 import threading
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from ._identity import Identity
 
@@ -133,19 +133,13 @@ def follow_pools() -> None:
     ThreadPoolExecutor.submit = submit_nested  # type: ignore[method-assign]
 
 
-def announce(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    """Makes a coroutine, which is an open call of the running tool until it begins as its part."""
+def announce_call() -> Callable[[], None]:
+    """Opens a call of the running tool. The result closes it, if the call begins in that run."""
     if not (run := running()):
-        return function(*args, **kwargs)
-    open_calls, token = run.open_calls, object()
-    open_calls.add(token)
-
-    async def nested_call() -> Any:
-        if running() is run:
-            open_calls.discard(token)
-        return await function(*args, **kwargs)
-
-    return nested_call()
+        return lambda: None
+    token = object()
+    run.open_calls.add(token)
+    return lambda: run.open_calls.discard(token) if running() is run else None
 
 
 def continue_in(run: Run, result: Any) -> Any:
@@ -187,6 +181,20 @@ async def _iterate_async_in(
             sent = yield item
 
 
+class Origin(NamedTuple):
+    """When and where the decorator has made a tool. Later options capture nothing more."""
+
+    number: int
+    runs: frozenset[int] | None
+    """The `began` of the enclosing runs. `None` in a thread that may work for any run."""
+
+
+def _enclosing_runs() -> frozenset[int] | None:
+    if run := current.get():
+        return frozenset(it.began for it in run.stack())
+    return frozenset() if threading.current_thread() is threading.main_thread() else None
+
+
 class Variant:
     """It is registered for as long as its tool exists."""
 
@@ -201,12 +209,12 @@ class Variant:
         """Registers it, also in a worker that its tool is sent to."""
         self.settings, self.identity, self.site = state
         self.number = next_number()
-        # The number of the variant that the decorator has made. Options capture nothing more.
-        self.first_number = self.number
+        self.origin = Origin(self.number, _enclosing_runs())
         self.is_derived = False
         self.sample_of: weakref.ref[Variant] | None = None
         run = running()
         self._defined_in = weakref.ref(run) if run else None
+        self._run_began = run.began if run else None
         with _lock:
             _by_name.setdefault(self.settings["name"], weakref.WeakSet()).add(self)
 
@@ -222,7 +230,8 @@ class Variant:
 
     def is_visible(self, to: "Variant") -> bool:
         if self.is_derived:
-            return self.number < to.first_number or self._defined_in == to._defined_in
+            number, runs = to.origin
+            return self.number < number if runs is None else self._run_began in runs
         return self.number < to.number or self.defined_in() in (None, to.defined_in())
 
     def original(self, run: Run) -> "Variant | None":

@@ -336,7 +336,7 @@ class Walk:
         if tool and function.__globals__.get("__package__") == __package__:
             label, inner, has_key = tool.as_used()
             self.bindings.attribute(tool.identity, "keys")
-            self.has_inputs |= tool.call_index is not None
+            self.has_inputs |= tool.may_change()
             if self.has_code:
                 added = vars(function).keys() - {*getattr(tool.function, "__dict__", ()), *_OF_TOOL}
                 label += self._attributes_of(function, added, way)

@@ -78,10 +78,6 @@ impl Judge<'_> {
     /// Panics if a run has repeated an earlier one without an excuse.
     pub(super) fn check_payments(&self) {
         for (number, second) in self.runs.iter().enumerate() {
-            let question = |run: &Run| {
-                let Made { tool, version, prompt, file, .. } = &run.made;
-                (*tool, *version, *prompt, file.clone())
-            };
             for first in self.runs[..number].iter().filter(|it| question(it) == question(second)) {
                 assert!(
                     self.excuse(first, second).is_some(),
@@ -92,6 +88,16 @@ impl Judge<'_> {
                 );
             }
         }
+    }
+
+    /// Whether a run between the two was on a node that is still cut off when the second begins.
+    fn is_replaced_from_afar(&self, first: &Run, second: &Run) -> bool {
+        self.runs.iter().filter(|it| question(it) == question(first)).any(|third| {
+            let is_away =
+                |it: &Outage| it.node == third.node && it.is_long() && it.covers(second.began);
+            let is_between = first.ended < third.ended && third.ended <= Some(second.began);
+            is_between && third.node != second.node && self.outages.iter().any(is_away)
+        })
     }
 
     fn excuse(&self, first: &Run, second: &Run) -> Option<&'static str> {
@@ -143,12 +149,19 @@ impl Judge<'_> {
             Some("an outage has outlasted the wait")
         } else if second.began <= ended + RECORDING && has_other_chain() {
             Some("during such an outage, only one of them has got the list of inputs of a third")
+        } else if spec.max_age.is_some() && self.is_replaced_from_afar(first, second) {
+            Some("a node that is heard, but cannot be asked, has replaced the first")
         } else if has_ended && had_two_answers() {
             Some("after such an outage, outer and inner answer have settled on different sides")
         } else {
             None
         }
     }
+}
+
+fn question(run: &Run) -> impl PartialEq {
+    let Made { tool, version, prompt, file, .. } = &run.made;
+    (*tool, *version, *prompt, file.clone())
 }
 
 /// The versions and files that a result was made from.
