@@ -142,7 +142,8 @@ def test_a_result_is_not_stored_under_arguments_that_were_changed():
 
     @tool(pure=True)
     async def last(history):
-        return history[-1]
+        # A lookup does not suspend if the node has answered before the first read.
+        return await asyncio.sleep(0, history[-1])
 
     async def turn(history, text):
         history.append(text)

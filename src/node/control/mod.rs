@@ -163,10 +163,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::Names => Response::Names(node.inspect(|driver| driver.fabric.names()).await?),
         Call::Stream(call) => Response::Stream(node.stream_call(call).await?),
         Call::Activity(call) => Response::Activity(node.activity_call(&call).await?),
-        Call::Retract(id, answer_digest) => {
-            node.retract(id, answer_digest).await?;
-            Response::Done
-        }
+        Call::Retract(id, answer) => node.retract(id, answer).await.map(|()| Response::Done)?,
         #[cfg(feature = "net")]
         Call::Invite(role, uses, lifetime) => {
             Response::Invitation(node.invite(role, uses, lifetime).await?.to_string())

@@ -43,7 +43,7 @@ impl<A, T, E> Tool<A, T, E> {
         let variant = self.variant.as_ref().map(|it| call.running.variant_for(it));
         let inherits_accept = self.host.accepted().is_none();
         let callers = call.callers.clone();
-        Ok(Self { host, workspace, variant, inherits_accept, callers, ..self.clone() })
+        Ok(Self { host, workspace, callers, variant, inherits_accept, ..self.clone() })
     }
 
     /// Its `accept`, unless that is its caller's.

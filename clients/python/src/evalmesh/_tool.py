@@ -149,6 +149,7 @@ def _wrap(base: Definition, options: Options) -> Any:
     wrapper.forget = functools.partial(_forget, tool)
     if tool.is_async:
         wrapper.answer = _counted_at_once(_answering_coroutine, tool)
+        setattr(wrapper.answer, TOOL, tool)
     elif not tool.is_stream:
         wrapper.answer = functools.partial(_answer, tool)
     return wrapper
