@@ -471,6 +471,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
 
     /// Calls the tool, or returns what it returned earlier for equal arguments and equal files.
     pub async fn call(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
+        self.warn_if_in_a_run();
         let (reply, origin, question) = self.answer(arguments).await?;
         decode(&reply, origin, question.map(|question| question.id))
     }

@@ -101,6 +101,7 @@ where
     where
         I: IntoIterator<Item = A>,
     {
+        self.warn_if_in_a_run();
         let tool = Arc::new(self.place(Place::Anywhere));
         let start = move |arguments| {
             let (tool, arguments) = (Arc::clone(&tool), Encoded::new(&arguments));

@@ -72,6 +72,7 @@ where
         F: Future<Output = Result<Answered, NoAnswer>> + Send + 'static,
         I: DeserializeOwned + Send + 'static,
     {
+        self.warn_if_in_a_run();
         let (watcher, sources) = watch::channel(Source::Nowhere);
         let (host, accept) = (self.host.clone(), self.host.accepted());
         let (source, cancelled) = (sources.clone(), Arc::default());

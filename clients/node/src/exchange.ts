@@ -230,7 +230,11 @@ export class Exchange {
       this.question.checkCode();
     });
     const call = new Call((read) => this.#read(read));
-    const result = this.running(() => this.#tool.function.call(undefined, call, ...this.#args));
+    const result = this.running(() => {
+      const returned = this.#tool.function.call(undefined, call, ...this.#args);
+      // A lazy promise, such as a query builder, does its work where it is first awaited.
+      return this.#tool.isStream ? returned : Promise.resolve(returned);
+    });
     this.#ifRecorded(() => this.question.acceptArguments());
     return result;
   }

@@ -182,3 +182,13 @@ test("a later copy of the outer tool does not see the samples of earlier runs", 
   equal((await tool("vote", ask, options).answer()).origin, "memory");
   equal((await vote.options({ maxAge: 3600 }).answer()).origin, "memory");
 });
+
+test("a lazy promise makes its calls as part of the tool", async () => {
+  const read = tool("lazily read", (call) => call.readText("file"));
+  const query = () => ({ then: (done: (text: string) => void) => void read().then(done) });
+  const lazy = tool("lazy", query, { pure: true, version: 1, key: null });
+  for (const text of ["old", "new"]) {
+    writeFileSync("file", text);
+    equal(await lazy(), text);
+  }
+});

@@ -609,3 +609,15 @@ def test_only_tools_below_a_run_see_what_it_has_derived():
     with pytest.warns(match="several different tools"):
         assert second_lot() != first
     assert around(lot).answer().origin == "memory"
+
+
+def test_a_submit_that_was_bound_early_nests():
+    program = """
+from concurrent.futures import ThreadPoolExecutor
+submit = ThreadPoolExecutor().submit
+read = evalmesh.tool(version=1, name="read")(lambda call: call.read_text("file"))
+print(evalmesh.tool(version=1, pure=True, name="early")(lambda: submit(read).result())(), end="")
+"""
+    for text in ["old", "new"]:
+        Path("file").write_text(text)
+        assert python(program) == text

@@ -1,5 +1,6 @@
 //! Nested calls: what an inner tool takes from its caller, and what the caller then depends on.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -15,7 +16,7 @@ use crate::reply::Reply;
 use crate::request::{Accept, Class};
 use crate::tools::nested::{Definitions, UsedAnswer, has_unchecked_calls};
 use crate::tools::question::{Answered, Question};
-use crate::tools::variants::{self, Catalog};
+use crate::tools::variants::{self, Catalog, Running};
 use crate::tools::workspace::{Choice, elsewhere};
 use crate::tools::{Called, Tool, ToolFailure, decode};
 
@@ -44,6 +45,17 @@ impl<A, T, E> Tool<A, T, E> {
         let inherits_accept = self.host.accepted().is_none();
         let callers = call.callers.clone();
         Ok(Self { host, workspace, callers, variant, inherits_accept, ..self.clone() })
+    }
+
+    /// Must be called where a user makes a call that is not nested.
+    pub(in crate::tools) fn warn_if_in_a_run(&self) {
+        const UNTRACKED: &str = "is called directly by a running tool, whose cached answer will \
+            not follow it; use `call.ask`";
+        if Running::current().is_under_way()
+            && let Ok(identity) = &self.identity
+        {
+            identity.warn_once(UNTRACKED);
+        }
     }
 
     /// Its `accept`, unless that is its caller's.
@@ -146,13 +158,7 @@ impl Call {
         if always_runs || is_stored_elsewhere {
             self.prevent_recording();
         }
-        // Another program says itself if it has chosen an equal directory.
-        let has_dir_of = |it: &variants::Variant| {
-            it.workspace.own_dir() == Some(tool.workspace.root())
-                && (self.workspace.is_foreign() || Arc::ptr_eq(&it.workspace, &tool.workspace))
-        };
-        if has_own_dir && !variant.is_some_and(has_dir_of) {
-            // This tool has chosen the directory, in a way that may not move with its own.
+        if self.is_tied_to_location(tool, has_own_dir, question) {
             self.depend_on_location();
         }
         self.inherit(tool, question.fingerprints.iter());
@@ -189,6 +195,30 @@ impl Call {
             tracked.is_volatile |= *known != definitions;
         }
         Ok(())
+    }
+
+    /// Whether the same nested call might have another key in a copy of this tool's directory.
+    fn is_tied_to_location<A, T, E>(
+        &self,
+        tool: &Tool<A, T, E>,
+        has_own_dir: bool,
+        question: &Question,
+    ) -> bool {
+        // Another program says itself if it has chosen an equal directory.
+        let has_dir_of = |it: &variants::Variant| {
+            it.workspace.own_dir() == Some(tool.workspace.root())
+                && (self.workspace.is_foreign() || Arc::ptr_eq(&it.workspace, &tool.workspace))
+        };
+        if has_own_dir && !tool.variant.as_deref().is_some_and(has_dir_of) {
+            // This tool has chosen the directory, in a way that may not move with its own.
+            return true;
+        }
+        // The inner key has the absolute path of such a directory, and this one would not.
+        let is_beside_it = |dir: &Path| {
+            dir.starts_with(self.workspace.root()) && !dir.starts_with(tool.workspace.root())
+        };
+        let below = question.tools.values().flat_map(|definitions| definitions.0.iter());
+        below.filter_map(|it| it.own_dir.as_deref()).any(is_beside_it)
     }
 
     /// Tracks the files and variables that a nested call depends on.

@@ -488,3 +488,24 @@ async fn a_tool_around_a_derived_one_does_not_get_the_answer_of_the_original() {
     });
     assert!(run.key(&()).call(&()).await.unwrap().value);
 }
+
+#[tokio::test]
+async fn an_outer_answer_is_shared_no_more_widely_than_the_inner_one() {
+    type Number = Tool<(), u32, ToolError>;
+    let node = Node::builder().start().unwrap();
+    let around = |name, inner: Number, added: u32| -> Number {
+        let ask = move |call: Call, (): ()| {
+            let inner = inner.clone();
+            async move { Ok(call.ask(&inner, &()).await?.value + added) }
+        };
+        node.tool(name, 1, ask).observed().key(&())
+    };
+    for number in [1, 2] {
+        let checkout = tempfile::tempdir().unwrap();
+        let dir = |name| checkout.path().join(name);
+        let leaf = node.tool("leaf", 1, async |_: Call, (): ()| Ok(0)).pure().in_dir(dir("data"));
+        let middle = around("middle", leaf, number).in_dir(dir("app"));
+        let top = around("top", middle.clone(), 0).in_dir(checkout.path());
+        assert_eq!(top.call(&()).await.unwrap().value, middle.call(&()).await.unwrap().value);
+    }
+}

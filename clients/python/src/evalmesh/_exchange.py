@@ -391,7 +391,6 @@ class Exchange:
         )
 
     def running(self) -> contextlib.AbstractContextManager[None]:
-        _variants.follow_pools()
         return _variants.within(self)
 
     def _context(self) -> contextvars.Context:

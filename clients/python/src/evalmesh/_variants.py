@@ -23,6 +23,7 @@ import os
 import threading
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple, Protocol
 
 from ._identity import Identity
@@ -104,14 +105,11 @@ def within(run: Run) -> Iterator[None]:
         current.reset(token)
 
 
-@functools.cache
-def follow_pools() -> None:
+def _follow_pools() -> None:
     """Makes the tasks that a tool gives to a `ThreadPoolExecutor` part of its run.
 
     The threads of a pool do not get the context, so the tools in them would not be nested.
     """
-    from concurrent.futures import ThreadPoolExecutor
-
     submit: Any = ThreadPoolExecutor.submit
 
     @functools.wraps(submit)
@@ -131,6 +129,10 @@ def follow_pools() -> None:
         return future
 
     ThreadPoolExecutor.submit = submit_nested  # type: ignore[method-assign]
+
+
+# At once, because a program may bind `pool.submit` before its first call.
+_follow_pools()
 
 
 def announce_call() -> Callable[[], None]:
