@@ -156,10 +156,12 @@ impl<'a> Process<'a> {
         if has_run {
             self.active_at = now;
         }
-        let slack = (now.saturating_sub(self.active_at) / SLACK_DIVISOR).clamp(TICK, MAX_SLACK);
+        let slack = (now.saturating_sub(self.active_at) / SLACK_DIVISOR).min(MAX_SLACK);
         // The marker is always alive.
         let has_tasks = !self.tasks.is_empty() || self.metrics.num_alive_tasks() > 1;
-        self.check_at = (has_tasks || self.polls_left == 0).then(|| whole_ticks(now + slack));
+        // No timer is due before the next tick.
+        let next = whole_ticks(now + TICK + slack);
+        self.check_at = (has_tasks || self.polls_left == 0).then_some(next);
         has_run
     }
 

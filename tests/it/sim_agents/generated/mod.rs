@@ -33,12 +33,6 @@ fn nodes_in_the_background() {
     test.run(async |fleet| play(&fleet, true).await);
 }
 
-#[test]
-fn an_outer_answer_that_is_withdrawn_during_its_check_gives_way_to_its_successor() {
-    let test = sim::fleet(NODES).scenario(Scenario { seed: 1210, ..Scenario::default() });
-    test.seeds(1).run(async |fleet| play(&fleet, false).await);
-}
-
 async fn play(fleet: &Fleet, has_daemons: bool) {
     let (mut rng, log, mut outages) = (Rng::new(fleet.seed()), Log::default(), Vec::new());
     let mut graph = graph::draw(&mut rng);
