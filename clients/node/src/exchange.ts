@@ -45,6 +45,8 @@ interface End {
 
 /** How long a caller that only waits leaves the next node to the one whose function runs. */
 const HEAD_START_MILLIS = 1000;
+/** How many ends of its node a waiting caller outlasts. One may end at every start. */
+const MAX_RETRIES = 7;
 
 export class Exchange {
   answer?: Answer<unknown>;
@@ -146,7 +148,7 @@ export class Exchange {
   async lookUp(): Promise<Found> {
     let found: Found;
     try {
-      found = await this.#lookUp(true);
+      found = await this.#lookUp(MAX_RETRIES);
     } catch (error) {
       const former = hasKind(error, "missing") ? await this.#lookUpFormer() : undefined;
       if (!former && !this.answer) throw error;
@@ -170,7 +172,7 @@ export class Exchange {
 
     let found: Found;
     try {
-      found = await this.#lookUp(true);
+      found = await this.#lookUp(MAX_RETRIES);
     } catch (error) {
       if (!hasKind(error, "missing")) throw error;
     } finally {
@@ -191,7 +193,7 @@ export class Exchange {
     return found;
   }
 
-  async #lookUp(mayRetry: boolean): Promise<Found> {
+  async #lookUp(retries: number): Promise<Found> {
     let event: Event;
     try {
       const isFirstEvent = this.#tool.isStream && !this.#response;
@@ -206,9 +208,9 @@ export class Exchange {
       const wasConnected = this.#response !== undefined;
       this.#hangUp();
       if (!hasKind(error, "unavailable") || this.#given.length > 0) throw error;
-      if (mayRetry && wasConnected && !(error instanceof Unresponsive)) {
+      if (retries > 0 && wasConnected && !(error instanceof Unresponsive)) {
         if (this.#isPaid) await setTimeout(HEAD_START_MILLIS);
-        return this.#lookUp(false);
+        return this.#lookUp(retries - 1);
       }
       if (this.question.policy === "replay" || this.question.policy === "once") {
         const message = `cannot replay \`${this.#tool.name}\`: ${messageOf(error)}`;

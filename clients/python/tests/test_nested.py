@@ -3,9 +3,7 @@
 import asyncio
 import contextlib
 import decimal
-import inspect
 import os
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -545,31 +543,6 @@ def test_a_sample_that_outlives_its_run_confuses_no_lookup():
         return kept[-1]()
 
     assert vote() == vote.options(max_age=3600)() and len(kept) == 1
-
-
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="it cannot see that a coroutine is made")
-@pytest.mark.parametrize("is_stream", [False, True])
-def test_a_deadline_that_has_passed_is_not_cached(is_stream):
-    budgets = [30, 0]
-
-    @tool(observed=True, version=1)
-    async def punctual():
-        return "answer"
-
-    @tool(observed=True, version=1)
-    async def punctual_items():
-        yield "answer"
-
-    @tool(observed=True, version=1, key=is_stream)
-    async def hurried():
-        with contextlib.suppress(TimeoutError):
-            if not is_stream:
-                return await asyncio.wait_for(punctual(), budgets.pop())
-            items = punctual_items()
-            return await asyncio.wait_for(anext(items), budgets.pop()) + await anext(items, "")
-
-    assert inspect.iscoroutinefunction(punctual) and inspect.iscoroutinefunction(punctual.answer)
-    assert [asyncio.run(hurried()) for _ in range(3)] == [None, "answer", "answer"]
 
 
 def test_a_waiter_measures_ages_from_its_first_request():

@@ -318,7 +318,7 @@ class Exchange:
         return items
 
     async def _look_up(self) -> list[Any]:
-        for may_retry in (True, False):
+        for retries in reversed(range(_resume.MAX_LOOKUPS)):
             try:
                 is_retry = not self._response and _abandoned.take(self.request)
                 name, data = await self._event()
@@ -331,7 +331,7 @@ class Exchange:
                 self._hang_up()
                 if self._given:
                     raise
-                if may_retry and was_connected and not isinstance(error, Unresponsive):
+                if retries and was_connected and not isinstance(error, Unresponsive):
                     if self._is_paid():
                         await self._sleep(_resume.HEAD_START_SECONDS)
                     continue

@@ -14,6 +14,8 @@ from ._http import Body, Connection, finish
 _CHECK_SECONDS = 0.1
 # A node that ends at every start is not started for ever.
 _MAX_RESUMPTIONS = 16
+# The same for a caller that waits for another's run.
+MAX_LOOKUPS = 8
 # How long a caller that only waits leaves the next node to the one whose function runs.
 HEAD_START_SECONDS = 1
 

@@ -233,9 +233,24 @@ async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answe
             await exchange.look_up()
             if exchange.answer:
                 return exchange.answer
-            with exchange.running():
+            with exchange.running(), _noting_cancellation(exchange):
                 value = await exchange.start()
             return await exchange.commit(value)
+
+
+@contextlib.contextmanager
+def _noting_cancellation(exchange: Exchange) -> Generator[None, None, None]:
+    """A function that catches its cancellation may return half a result."""
+    import asyncio
+
+    # Python 3.10 does not count them.
+    cancellations = getattr(asyncio.current_task(), "cancelling", lambda: 0)
+    before = cancellations()
+    try:
+        yield
+    finally:
+        if cancellations() > before:
+            exchange.open_calls.add(object())
 
 
 class _Producing:
@@ -309,7 +324,7 @@ async def _stream_async(
                 resume, given = generator.asend, None
                 while True:
                     try:
-                        with exchange.running():
+                        with exchange.running(), _noting_cancellation(exchange):
                             item = await resume(given)
                     except StopAsyncIteration:
                         await exchange.commit(None)

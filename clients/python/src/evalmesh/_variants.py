@@ -23,7 +23,7 @@ import os
 import threading
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, NamedTuple, Protocol
 
 from ._identity import Identity
@@ -105,6 +105,24 @@ def within(run: Run) -> Iterator[None]:
         current.reset(token)
 
 
+class _Task(Future[Any]):
+    """A task of a pool. It is an open call of its run while that has given up waiting for it."""
+
+    open_calls: set[object]
+
+    def cancel(self) -> bool:
+        if self.running():
+            self.open_calls.add(self)
+        return super().cancel()
+
+    def result(self, timeout: float | None = None) -> Any:
+        self.open_calls.add(self)
+        # This raises only if the task has not ended.
+        self.exception(timeout)
+        self.open_calls.discard(self)
+        return super().result()
+
+
 def _follow_pools() -> None:
     """Makes the tasks that a tool gives to a `ThreadPoolExecutor` part of its run.
 
@@ -124,6 +142,8 @@ def _follow_pools() -> None:
                 return task(*args, **kwargs)
 
         future = submit(pool, nested)
+        if type(future) is Future:
+            vars(future)["open_calls"], future.__class__ = run.open_calls, _Task
         run.open_tasks.add(future)
         future.add_done_callback(lambda it: it.cancelled() or run.open_tasks.discard(it))
         return future

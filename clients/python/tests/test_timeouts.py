@@ -1,0 +1,68 @@
+"""What a timeout leaves is not cached."""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import inspect
+import sys
+import threading
+
+import pytest
+
+from evalmesh import tool
+
+pytestmark = pytest.mark.usefixtures("node")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="it cannot see that a coroutine is made")
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_a_deadline_that_has_passed_is_not_cached(is_stream):
+    budgets = [30, 0]
+
+    @tool(observed=True, version=1)
+    async def punctual():
+        return "answer"
+
+    @tool(observed=True, version=1)
+    async def punctual_items():
+        yield "answer"
+
+    @tool(observed=True, version=1, key=is_stream)
+    async def hurried():
+        with contextlib.suppress(TimeoutError):
+            if not is_stream:
+                return await asyncio.wait_for(punctual(), budgets.pop())
+            items = punctual_items()
+            return await asyncio.wait_for(anext(items), budgets.pop()) + await anext(items, "")
+
+    assert inspect.iscoroutinefunction(punctual) and inspect.iscoroutinefunction(punctual.answer)
+    assert [asyncio.run(hurried()) for _ in range(3)] == [None, "answer", "answer"]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="tasks do not count their cancellations")
+def test_a_cancellation_that_is_caught_is_not_cached():
+    @tool(observed=True, version=1)
+    async def so_far():
+        asyncio.current_task().cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(30)
+        return "half"
+
+    assert asyncio.run(so_far.answer()).id is None
+
+
+@pytest.mark.parametrize("how", ["times out", "cancels", "asks again"])
+def test_a_task_that_was_given_up_counts_although_it_ends(how):
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    @tool(observed=True, version=1, key=how)
+    def impatient():
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            task = pool.submit(lambda: (has_begun.set(), may_end.wait()))
+            has_begun.wait()
+            with contextlib.suppress(concurrent.futures.TimeoutError):
+                task.cancel() if how == "cancels" else task.result(0)
+            may_end.set()
+        return task.result() if how == "asks again" else None
+
+    assert bool(impatient.answer().id) == (how == "asks again")
