@@ -90,11 +90,14 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether a run between the two was on a node that is still cut off when the second begins.
+    /// Whether a run between the two was on a node that the second's cannot reach.
     fn is_replaced_from_afar(&self, first: &Run, second: &Run) -> bool {
         self.runs.iter().filter(|it| question(it) == question(first)).any(|third| {
-            let is_away =
-                |it: &Outage| it.node == third.node && it.is_long() && it.covers(second.began);
+            let is_away = |it: &Outage| {
+                [third.node, second.node].contains(&it.node)
+                    && it.is_long()
+                    && it.covers(second.began)
+            };
             let is_between = first.ended < third.ended && third.ended <= Some(second.began);
             is_between && third.node != second.node && self.outages.iter().any(is_away)
         })

@@ -1,7 +1,7 @@
 //! Random graphs of tools with versions, ages, failures, timeouts, edits and retractions, under
 //! drawn faults. Every answer must be fresh, and each second payment must have an excuse.
 //!
-//! `EVALMESH_SIM_SEEDS=5000 cargo test --release --test it generated::nodes_in` runs many seeds.
+//! `EVALMESH_SIM_SEEDS=5000 cargo test --release --test it sim_agents::generated` runs many seeds.
 
 mod graph;
 mod judge;
