@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import decimal
 import os
 import threading
@@ -594,3 +595,11 @@ print(evalmesh.tool(version=1, pure=True, name="early")(lambda: submit(read).res
     for text in ["old", "new"]:
         Path("file").write_text(text)
         assert python(program) == text
+
+
+def test_a_call_in_an_older_context_keeps_its_caller_from_being_cached():
+    older = contextvars.copy_context()
+    inner = tool(observed=True, version=1, name="detached")(lambda: 1)
+    outer = tool(pure=True, version=1, key=None, name="detaching")(lambda: older.run(inner))
+    with pytest.warns(match="in another context"):
+        assert outer.answer().id is None

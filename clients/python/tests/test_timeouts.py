@@ -48,7 +48,8 @@ def test_a_cancellation_that_is_caught_is_not_cached():
             await asyncio.sleep(30)
         return "half"
 
-    assert asyncio.run(so_far.answer()).id is None
+    with pytest.warns(match="its task was cancelled"):
+        assert asyncio.run(so_far.answer()).id is None
 
 
 @pytest.mark.parametrize("how", ["times out", "cancels", "asks again"])
@@ -65,4 +66,8 @@ def test_a_task_that_was_given_up_counts_although_it_ends(how):
             may_end.set()
         return task.result() if how == "asks again" else None
 
-    assert bool(impatient.answer().id) == (how == "asks again")
+    if how == "asks again":
+        assert impatient.answer().id
+    else:
+        with pytest.warns(match="has not ended in time"):
+            assert impatient.answer().id is None

@@ -490,12 +490,11 @@ class Exchange:
             self._give_up(TypeError(_CHANGED))
         if self._claim or self._is_lost:
             self._is_volatile |= bool(self.open_calls)
-            tasks = self.open_tasks.copy()
-            if self.is_memoised and any(task.cancelled() or not task.done() for task in tasks):
+            if self.is_memoised and _variants.has_left_a_task(self.open_tasks, self.open_calls):
                 self._is_volatile = True
                 warn_once(
                     f"the result of `{self.tool.name}` is not cached, because a task that it gave "
-                    "to a thread pool has not ended; wait for the task"
+                    "to a thread pool has not ended in time; wait for the task"
                 )
             if self.tool.has_changed(self.request, self._is_taped()):
                 self._is_volatile = True

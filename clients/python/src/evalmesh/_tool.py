@@ -13,7 +13,7 @@ from . import _variants
 from ._bindings import TOOL
 from ._call import Call
 from ._definition import NO_KEY, Answer, Definition, Options
-from ._errors import Error
+from ._errors import Error, warn_once
 from ._exchange import Exchange
 from ._http import finish
 from ._values import to_json
@@ -26,6 +26,7 @@ Q = ParamSpec("Q")
 T = TypeVar("T")
 R = TypeVar("R")
 Args = tuple[Any, ...]
+_thread = threading.local()
 
 
 class Tool(Protocol[P, R]):
@@ -218,17 +219,17 @@ def _forget(tool: Definition, /, *args: Any, **kwargs: Any) -> bool:
 
 
 def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
-    with Exchange(tool, args, kwargs, blocking=True) as exchange:
+    with _begin(tool, args, kwargs, blocking=True) as exchange:
         finish(exchange.look_up())
         if exchange.answer:
             return exchange.answer
-        with exchange.running():
+        with exchange.running(), _occupying_thread(exchange):
             value = exchange.start()
         return finish(exchange.commit(value))
 
 
 async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
-    with Exchange(tool, args, kwargs, blocking=False) as exchange:
+    with _begin(tool, args, kwargs, blocking=False) as exchange:
         async with exchange.permit():
             await exchange.look_up()
             if exchange.answer:
@@ -246,11 +247,44 @@ def _noting_cancellation(exchange: Exchange) -> Generator[None, None, None]:
     # Python 3.10 does not count them.
     cancellations = getattr(asyncio.current_task(), "cancelling", lambda: 0)
     before = cancellations()
+    has_failed = False
+    try:
+        yield
+    except BaseException as error:
+        has_failed = not isinstance(error, StopAsyncIteration)
+        raise
+    finally:
+        if cancellations() > before and not has_failed:
+            _leave_uncached(exchange, "its task was cancelled, perhaps by its own `TaskGroup`")
+
+
+def _leave_uncached(exchange: Exchange, why: str) -> None:
+    if exchange.is_memoised:
+        exchange.open_calls.add(object())
+        warn_once(f"the result of `{exchange.tool.name}` is not cached, because {why}")
+
+
+@contextlib.contextmanager
+def _occupying_thread(exchange: Exchange) -> Generator[None, None, None]:
+    """Notes that all calls of this thread are made for a plain function."""
+    outer = getattr(_thread, "occupant", None)
+    _thread.occupant = exchange
     try:
         yield
     finally:
-        if cancellations() > before:
-            exchange.open_calls.add(object())
+        _thread.occupant = outer
+
+
+def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool) -> Exchange:
+    exchange = Exchange(tool, args, kwargs, blocking)
+    occupant = getattr(_thread, "occupant", None)
+    if occupant and not occupant.is_closed and occupant not in exchange.stack():
+        _leave_uncached(
+            occupant,
+            f"it calls `{tool.name}` in another context, as of an `asyncio.Runner`; pass that "
+            "`context=contextvars.copy_context()`",
+        )
+    return exchange
 
 
 class _Producing:
@@ -286,7 +320,7 @@ def _refuse_input(tool: Definition, sent: object) -> None:
 
 
 def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[Any, Any, Any]:
-    with Exchange(tool, args, kwargs, blocking=True) as exchange:
+    with _begin(tool, args, kwargs, blocking=True) as exchange:
         producing = _Producing(threading.get_ident(), exchange)
         while items := finish(exchange.look_up()):
             _refuse_input(tool, (yield items[0]))
@@ -313,7 +347,7 @@ async def _stream_async(
 ) -> AsyncGenerator[Any, Any]:
     import asyncio
 
-    with Exchange(tool, args, kwargs, blocking=False) as exchange:
+    with _begin(tool, args, kwargs, blocking=False) as exchange:
         producing = _Producing(asyncio.current_task(), exchange)
         while items := await exchange.look_up():
             _refuse_input(tool, (yield items[0]))

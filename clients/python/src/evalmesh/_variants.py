@@ -123,6 +123,12 @@ class _Task(Future[Any]):
         return super().result()
 
 
+def has_left_a_task(open_tasks: set[Any], open_calls: set[object]) -> bool:
+    """Whether a run has gone on without the result of one of its tasks."""
+    is_unfinished = any(task.cancelled() or not task.done() for task in open_tasks.copy())
+    return is_unfinished or any(isinstance(it, _Task) for it in open_calls.copy())
+
+
 def _follow_pools() -> None:
     """Makes the tasks that a tool gives to a `ThreadPoolExecutor` part of its run.
 
