@@ -29,7 +29,7 @@ import { type Address, type Event, type Response, post, postTo } from "./node.js
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
 import { decode, encodeResult } from "./values.js";
-import { type Run, current, running } from "./variants.js";
+import { type Run, current, running, spoilOtherCopies } from "./variants.js";
 
 /** An item of a cached stream. */
 type Found = { item: unknown } | undefined;
@@ -87,6 +87,12 @@ export class Exchange {
 
   constructor(tool: Definition, args: unknown[]) {
     [this.#tool, this.#args] = [tool, args];
+    if (spoilOtherCopies()) {
+      warnOnce(
+        `the caller of \`${tool.name}\` is not cached, because it uses another copy of the ` +
+          "package evalmesh; run `npm dedupe`",
+      );
+    }
     const parent = running();
     if (parent instanceof Exchange) [this.#parent, parent.#hasChildren] = [parent, true];
     this.#dir = tool.options.dir ?? (this.#parent ? this.#parent.#dir : process.cwd());

@@ -47,6 +47,20 @@ export interface Variant<D> {
 /** The innermost call whose function is running. */
 export const current = new AsyncLocalStorage<Run>();
 
+/** The `current` of each copy of this package in the process. Other versions rely on this shape. */
+type Copies = AsyncLocalStorage<Pick<Run, "isClosed" | "isMemoised" | "noteVolatile">>[];
+const shared = globalThis as Record<symbol, Copies | undefined>;
+const copies = (shared[Symbol.for("evalmesh.current")] ??= []);
+copies.push(current);
+
+/** Keeps the enclosing runs of other copies from being cached. Returns whether there are any. */
+export function spoilOtherCopies(): boolean {
+  const runs = copies.flatMap((it) => (it === current ? [] : (it.getStore() ?? [])));
+  const open = runs.filter((it) => it.isMemoised && !it.isClosed);
+  for (const run of open) run.noteVolatile();
+  return open.length > 0;
+}
+
 /** The call whose function the present code is part of. Work that it starts may outlive it. */
 export function running(): Run | undefined {
   const run = current.getStore();

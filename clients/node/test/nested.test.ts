@@ -1,13 +1,13 @@
 import { deepEqual, equal, match, notEqual } from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { mkdirSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
 import { type Tool, tool } from "evalmesh";
 
-import { mortalNode, ran, warnings } from "./support.js";
+import { ROOT, mortalNode, ran, warnings } from "./support.js";
 
 test("a new source or key of the inner tool is used", () => {
   for (const [key, suffix, printed] of [
@@ -191,4 +191,14 @@ test("a lazy promise makes its calls as part of the tool", async () => {
     writeFileSync("file", text);
     equal(await lazy(), text);
   }
+});
+
+test("a tool of another copy of the package keeps its caller from being cached", async () => {
+  cpSync(resolve(ROOT, "clients/node/dist"), "copy", { recursive: true });
+  writeFileSync("copy/package.json", '{"type":"module"}');
+  const copy = (await import(resolve("copy/index.js"))) as { tool: typeof tool };
+  const options = { pure: true, version: 1, key: null };
+  const inner = copy.tool("of a copy", () => 1, options);
+  equal((await tool("around a copy", () => inner(), options).answer()).id, null);
+  match(String(await warnings()), /another copy of the package/);
 });

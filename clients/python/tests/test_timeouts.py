@@ -1,4 +1,4 @@
-"""What a timeout leaves is not cached."""
+"""Timeouts, and the tasks of thread pools."""
 
 import asyncio
 import concurrent.futures
@@ -52,7 +52,7 @@ def test_a_cancellation_that_is_caught_is_not_cached():
         assert asyncio.run(so_far.answer()).id is None
 
 
-@pytest.mark.parametrize("how", ["times out", "cancels", "asks again"])
+@pytest.mark.parametrize("how", ["times out", "cancels", "peeks", "asks again"])
 def test_a_task_that_was_given_up_counts_although_it_ends(how):
     has_begun, may_end = threading.Event(), threading.Event()
 
@@ -62,7 +62,8 @@ def test_a_task_that_was_given_up_counts_although_it_ends(how):
             task = pool.submit(lambda: (has_begun.set(), may_end.wait()))
             has_begun.wait()
             with contextlib.suppress(concurrent.futures.TimeoutError):
-                task.cancel() if how == "cancels" else task.result(0)
+                wait = task.exception if how == "peeks" else task.result
+                task.cancel() if how == "cancels" else wait(0)
             may_end.set()
         return task.result() if how == "asks again" else None
 
@@ -71,3 +72,16 @@ def test_a_task_that_was_given_up_counts_although_it_ends(how):
     else:
         with pytest.warns(match="has not ended in time"):
             assert impatient.answer().id is None
+
+
+def test_the_callback_of_a_task_is_part_of_the_run():
+    may_end = threading.Event()
+    clock = tool(volatile=True, name="clock")(lambda: None)
+
+    @tool(observed=True, version=1, key=None)
+    def called_back():
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            pool.submit(may_end.wait).add_done_callback(lambda _: clock())
+            may_end.set()
+
+    assert called_back.answer().id is None

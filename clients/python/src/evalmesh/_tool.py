@@ -26,7 +26,6 @@ Q = ParamSpec("Q")
 T = TypeVar("T")
 R = TypeVar("R")
 Args = tuple[Any, ...]
-_thread = threading.local()
 
 
 class Tool(Protocol[P, R]):
@@ -223,7 +222,7 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
         finish(exchange.look_up())
         if exchange.answer:
             return exchange.answer
-        with exchange.running(), _occupying_thread(exchange):
+        with _variants.occupying(exchange):
             value = exchange.start()
         return finish(exchange.commit(value))
 
@@ -264,20 +263,9 @@ def _leave_uncached(exchange: Exchange, why: str) -> None:
         warn_once(f"the result of `{exchange.tool.name}` is not cached, because {why}")
 
 
-@contextlib.contextmanager
-def _occupying_thread(exchange: Exchange) -> Generator[None, None, None]:
-    """Notes that all calls of this thread are made for a plain function."""
-    outer = getattr(_thread, "occupant", None)
-    _thread.occupant = exchange
-    try:
-        yield
-    finally:
-        _thread.occupant = outer
-
-
 def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool) -> Exchange:
     exchange = Exchange(tool, args, kwargs, blocking)
-    occupant = getattr(_thread, "occupant", None)
+    occupant = _variants.occupant()
     if occupant and not occupant.is_closed and occupant not in exchange.stack():
         _leave_uncached(
             occupant,
@@ -330,7 +318,7 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
             resume, given = generator.send, None
             while True:
                 try:
-                    with exchange.running():
+                    with _variants.occupying(exchange):
                         item = resume(given)
                 except StopIteration as stop:
                     return finish(exchange.commit(stop.value)).value

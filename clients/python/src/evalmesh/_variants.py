@@ -52,6 +52,7 @@ _by_name: "dict[str, weakref.WeakSet[Variant]]" = {}
 _started: "weakref.WeakSet[Run]" = weakref.WeakSet()
 _numbers = itertools.count()
 _last_fork = -1
+_thread = threading.local()
 # Reentrant, because a finalizer may define a tool.
 _lock = threading.RLock()
 
@@ -105,6 +106,21 @@ def within(run: Run) -> Iterator[None]:
         current.reset(token)
 
 
+@contextlib.contextmanager
+def occupying(run: Run) -> Iterator[None]:
+    """As `within`, for code that does not suspend, so that all calls of this thread are for it."""
+    outer, _thread.occupant = occupant(), run
+    try:
+        with within(run):
+            yield
+    finally:
+        _thread.occupant = outer
+
+
+def occupant() -> Any:
+    return getattr(_thread, "occupant", None)
+
+
 class _Task(Future[Any]):
     """A task of a pool. It is an open call of its run while that has given up waiting for it."""
 
@@ -115,12 +131,20 @@ class _Task(Future[Any]):
             self.open_calls.add(self)
         return super().cancel()
 
-    def result(self, timeout: float | None = None) -> Any:
+    def exception(self, timeout: float | None = None) -> BaseException | None:
         self.open_calls.add(self)
         # This raises only if the task has not ended.
-        self.exception(timeout)
+        error = super().exception(timeout)
         self.open_calls.discard(self)
+        return error
+
+    def result(self, timeout: float | None = None) -> Any:
+        self.exception(timeout)
         return super().result()
+
+    def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
+        context = contextvars.copy_context()
+        super().add_done_callback(lambda task: context.run(fn, task))
 
 
 def has_left_a_task(open_tasks: set[Any], open_calls: set[object]) -> bool:
@@ -144,7 +168,7 @@ def _follow_pools() -> None:
             return submit(pool, task, *args, **kwargs)
 
         def nested() -> Any:
-            with within(run):
+            with occupying(run):
                 return task(*args, **kwargs)
 
         future = submit(pool, nested)
