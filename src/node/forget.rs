@@ -56,6 +56,11 @@ pub(crate) struct CallResults {
     pub(crate) are_replaced: bool,
 }
 
+impl CallResults {
+    /// Among [`Self::inputs`], this stands for any.
+    pub(crate) const ALL_INPUTS: Digest = Group::ALL_INPUTS;
+}
+
 /// An answer: the id of its question, and its own digest.
 type AnswerKey = (ContentId, Digest);
 

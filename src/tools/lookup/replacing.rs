@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::Asked;
-use crate::cassette::cutoffs::Group;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::dependency::Dependency;
@@ -47,7 +46,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         inputs.extend(self.current_inputs(&last).await?);
         if last.id == asked.first.id {
             // Whoever knows which inputs the call has may be away, or still be running it.
-            inputs.insert(Group::ALL_INPUTS);
+            inputs.insert(CallResults::ALL_INPUTS);
         }
         // A client that cannot commit the result of a refresh forgets with that policy.
         let plan = self.host.plan_if(false);
