@@ -60,6 +60,7 @@ def test_a_task_that_was_given_up_counts_although_it_ends(how):
     def impatient():
         with concurrent.futures.ThreadPoolExecutor() as pool:
             task = pool.submit(lambda: (has_begun.set(), may_end.wait()))
+            task.add_done_callback(lambda it: it.exception())
             has_begun.wait()
             with contextlib.suppress(concurrent.futures.TimeoutError):
                 wait = task.exception if how == "peeks" else task.result

@@ -121,6 +121,13 @@ def occupant() -> Any:
     return getattr(_thread, "occupant", None)
 
 
+class _Wait(NamedTuple):
+    """Only the thread that has waited can end it. A callback may look at the outcome too."""
+
+    task: object
+    thread: int
+
+
 class _Task(Future[Any]):
     """A task of a pool. It is an open call of its run while that has given up waiting for it."""
 
@@ -128,14 +135,15 @@ class _Task(Future[Any]):
 
     def cancel(self) -> bool:
         if self.running():
-            self.open_calls.add(self)
+            self.open_calls.add(_Wait(self, threading.get_ident()))
         return super().cancel()
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self.open_calls.add(self)
+        wait = _Wait(self, threading.get_ident())
+        self.open_calls.add(wait)
         # This raises only if the task has not ended.
         error = super().exception(timeout)
-        self.open_calls.discard(self)
+        self.open_calls.discard(wait)
         return error
 
     def result(self, timeout: float | None = None) -> Any:
@@ -150,7 +158,7 @@ class _Task(Future[Any]):
 def has_left_a_task(open_tasks: set[Any], open_calls: set[object]) -> bool:
     """Whether a run has gone on without the result of one of its tasks."""
     is_unfinished = any(task.cancelled() or not task.done() for task in open_tasks.copy())
-    return is_unfinished or any(isinstance(it, _Task) for it in open_calls.copy())
+    return is_unfinished or any(isinstance(it, _Wait) for it in open_calls.copy())
 
 
 def _follow_pools() -> None:
