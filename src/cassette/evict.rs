@@ -6,7 +6,8 @@
 //! what was answered, so they are deleted last. The order is:
 //! 1. Payloads that can be computed again.
 //! 2. Payload files that no valid record refers to.
-//! 3. All other payloads, such as fetched web pages.
+//! 3. All other payloads, such as fetched web pages. Those that step 1 has spared because other
+//!    answers need them come first; see `needed`.
 //! 4. The oldest segments as a whole.
 //!
 //! Steps 1 and 3 use the clock algorithm: they cycle through the segments, and spare a recently
@@ -26,6 +27,7 @@ use crate::ledger::{Compactor, Entry, Freed, LedgerError, StoredEntry};
 use crate::reply::BlobRef;
 
 use super::garbage::Garbage;
+use super::needed::Needed;
 use super::question_state::AnswerState;
 use super::reader::Cassette;
 
@@ -35,7 +37,9 @@ pub(super) type Append<'a> = &'a mut dyn FnMut(Vec<Entry>) -> Result<(), LedgerE
 /// Which payloads a pass over the segments may delete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
-    /// Those that can be computed again (step 1).
+    /// Those that can be computed again, and that no other answer needs (step 1).
+    Cheap,
+    /// Those that can be computed again.
     ReproducibleOnly,
     All,
 }
@@ -43,6 +47,7 @@ enum Pass {
 /// The bytes of the payloads that a visit to a segment has spared.
 #[derive(Clone, Copy, Default)]
 struct SparedBytes {
+    cheap: u64,
     reproducible: u64,
     total: u64,
 }
@@ -50,6 +55,7 @@ struct SparedBytes {
 impl SparedBytes {
     fn evictable_in(self, pass: Pass) -> u64 {
         match pass {
+            Pass::Cheap => self.cheap,
             Pass::ReproducibleOnly => self.reproducible,
             Pass::All => self.total,
         }
@@ -67,6 +73,7 @@ pub(super) struct Evictor {
     /// The result of the last complete visit to each sealed segment (any but the newest), by its
     /// first entry. Lets a pass skip segments in which nothing is left to evict.
     spared: BTreeMap<u64, SparedBytes>,
+    needed: Needed,
     pinned_questions: BTreeSet<ContentId>,
     /// The payloads of `pinned_questions`. Other records may share them.
     pinned_payloads: BTreeSet<Digest>,
@@ -97,6 +104,7 @@ impl Evictor {
             cassette,
             clock_hand: 0,
             spared: BTreeMap::new(),
+            needed: Needed::default(),
             pinned_questions: BTreeSet::new(),
             pinned_payloads: BTreeSet::new(),
             added_at_last_scan: None,
@@ -168,7 +176,9 @@ impl Evictor {
     /// Steps 1 to 3: deletes payloads until `freed` reaches `to_free` bytes.
     fn delete_payloads(&mut self, to_free: u64, freed: &mut Freed) -> Result<(), LedgerError> {
         self.reload_pins()?;
-        for pass in [Pass::ReproducibleOnly, Pass::All] {
+        let first = self.compactor.segments().first().map_or(0, |segment| segment.start);
+        self.needed.catch_up(&self.cassette, first, &self.stopped)?;
+        for pass in [Pass::Cheap, Pass::ReproducibleOnly, Pass::All] {
             // Every segment is visited twice, because what was used is spared once.
             for _ in 0..2 * self.compactor.segments().len() {
                 if freed.bytes >= to_free || self.is_stopped() {
@@ -176,7 +186,7 @@ impl Evictor {
                 }
                 *freed += self.visit_next(pass, to_free - freed.bytes)?;
             }
-            if pass == Pass::ReproducibleOnly && freed.bytes < to_free {
+            if pass == Pass::Cheap && freed.bytes < to_free {
                 *freed += self.delete_unreferenced(to_free - freed.bytes)?;
             }
         }
@@ -266,7 +276,14 @@ impl Evictor {
             let Some(stored) = self.read(seq)? else { continue };
             let Some(record) = stored.entry.record() else { continue };
             let is_reproducible = record.class.is_reproducible();
-            let is_eligible = is_reproducible || pass == Pass::All;
+            let is_cheap = is_reproducible
+                && !self.needed.has_answer(&record)
+                && !record.blobs().any(|blob| self.needed.has_file(&blob.digest));
+            let is_eligible = match pass {
+                Pass::Cheap => is_cheap,
+                Pass::ReproducibleOnly => is_reproducible,
+                Pass::All => true,
+            };
             // `record.request` is the id of the question.
             let is_used = is_eligible && index.take_used_flag(&record.request);
             let is_spared =
@@ -283,6 +300,9 @@ impl Evictor {
                     is_spared || is_file_used || self.pinned_payloads.contains(&blob.digest);
                 if is_spared {
                     spared.total += blob.len;
+                    if is_cheap {
+                        spared.cheap += blob.len;
+                    }
                     if is_reproducible {
                         spared.reproducible += blob.len;
                     }

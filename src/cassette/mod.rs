@@ -32,6 +32,7 @@ pub mod limits;
 mod listing;
 mod lookup;
 mod memo;
+mod needed;
 mod options;
 mod payload_lookup;
 mod prepared;

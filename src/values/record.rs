@@ -237,7 +237,7 @@ impl Record {
     }
 
     /// Whether it is a tool's result whose nested answers each lookup checks with its own filter.
-    fn lists_nested_answers(&self) -> bool {
+    pub(crate) fn lists_nested_answers(&self) -> bool {
         self.files.iter().any(|file| file.path.as_str() == NESTED_ANSWERS)
             && self.trace.as_ref().and_then(Trace::call).is_some()
     }

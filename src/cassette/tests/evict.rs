@@ -484,3 +484,35 @@ fn an_older_observation_is_not_served_in_place_of_an_evicted_one() {
         assert_eq!(text(&cassette, 1), Err(NotHeld::PayloadGone));
     }
 }
+
+#[test]
+fn the_answers_of_nested_calls_go_after_other_reproducible_ones() {
+    use crate::record::{NESTED_ANSWERS, Root, RootKind, Trace, Upstream};
+    use crate::reply::{OutputFile, Payload};
+
+    let disk = MemoryStorage::new();
+    let mut writer = open_small(&|| Arc::new(disk.clone()), 1);
+    let mut reply = Reply::ok(large(7));
+    let path = NESTED_ANSWERS.parse().expect("a path");
+    reply.files.push(OutputFile { path, executable: false, data: Payload::Inline("list".into()) });
+    let (mut outer, payloads) = observed(&identity(), 7, Class::Observed, &reply);
+    let call = Root { kind: RootKind::Question, name: String::new(), fingerprint: Digest::of(b"") };
+    outer.trace = Some(Trace { roots: vec![call] });
+    let used = |n| Upstream { request: id(n), answer: Reply::ok(large(n)).answer() };
+    outer.upstream = vec![used(0), used(1)];
+    // 2 and 3 share the files of the inner answers, of which one is recorded after the outer one.
+    let cheap = |(n, value)| portable(n, &large(value));
+    let before = [(2, 0), (3, 1), (0, 0)].map(cheap).into_iter().chain([(outer, payloads)]);
+    for (record, bytes) in before.chain([(1, 1), (4, 4), (5, 5)].map(cheap)) {
+        writer.record(record, bytes).expect("records");
+    }
+    writer.commit().expect("commits");
+
+    let cassette = writer.cassette();
+    for expected in [&[0, 1, 7][..], &[7]] {
+        let used = Compactor::new(cassette.ledger().clone()).disk_bytes().expect("reads");
+        writer.evict(used - 30_000, 1).expect("evicts");
+        let held = [0, 1, 4, 5, 7].into_iter().filter(|n| text(&cassette, *n).is_ok());
+        assert_eq!(held.collect::<Vec<_>>(), expected);
+    }
+}
