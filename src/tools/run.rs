@@ -13,6 +13,7 @@
 //!
 //! Invariant: a reply is recorded only under its full question.
 
+mod overtaken;
 mod record;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::task::AbortHandle;
 use tracing::{Instrument, Span};
 
+use self::overtaken::Overtaken;
 pub(super) use self::record::{provenance, record};
 use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
@@ -61,6 +63,10 @@ use crate::stream::{Spool, add_items};
 pub(super) const UNCACHEABLE: EvalError = EvalError::Limit(LimitHit::Depth { bound: 0 });
 /// The same if it cannot be cached because a nested call was dropped or has failed.
 pub(super) const INCOMPLETE: EvalError = EvalError::Limit(LimitHit::Depth { bound: 1 });
+
+/// So many nested answers fit into a record beside its inputs. A lookup checks those that the reply
+/// lists, which are all.
+const MAX_NESTED_IN_RECORD: usize = 6000;
 
 pub(super) const OLDER_NODE: &str = "is refreshed or forgotten on a node of an earlier release, \
     so an older answer may come back; restart the node with this release";
@@ -313,20 +319,23 @@ impl Run {
         self.add_nested_calls(&mut tracked)?;
         let new = match self.classify(&reply, &mut tracked) {
             Ok(new) => new,
-            Err(reason) => return Ok((reply, Err(reason))),
+            Err(why) => {
+                tracing::info!(tool = self.name(), why = why.reason(), "a result is not cached");
+                return Ok((reply, Err(why)));
+            }
         };
         let Tracked { mut all, used, tools, .. } = tracked;
         if !used.answers.is_empty() {
-            all.extend(used.fingerprints());
+            all.extend(used.fingerprints().take(MAX_NESTED_IN_RECORD));
             used.add_to(&mut reply);
         }
-        let preview = self.preview.clone();
-        let recorded = record(&self.host, &self.question, preview, new, all, reply.clone()).await;
-        let Ok((answer, full)) = recorded else {
-            return Ok((
-                reply,
-                Err(NotRecorded::Uncacheable("the node failed to record the reply")),
-            ));
+        let (answer, full) = match self.record_reply(new, all, reply.clone()).await {
+            Ok(recorded) => recorded,
+            Err(error) => {
+                tracing::warn!(tool = self.name(), %error, "a result is not cached");
+                let reason = NotRecorded::Uncacheable("the node failed to record the reply");
+                return Ok((reply, Err(reason)));
+            }
         };
         if self.class.is_reproducible() && !used.is_uncheckable {
             let operation = Operation::PureResult(self.name(), used.with_question(full.id));
@@ -339,6 +348,26 @@ impl Run {
             return Ok((reply, Err(reason)));
         }
         Ok((reply, Ok((answer, full.with_tools(tools)))))
+    }
+
+    /// As [`record`]. A reply that has cost money must not displace that of another run.
+    async fn record_reply(
+        &self,
+        mut new: Fingerprints,
+        all: Fingerprints,
+        reply: Reply,
+    ) -> Result<(Evaluated, Question), EvalError> {
+        let preview = self.preview.clone();
+        if self.class == Class::Observed
+            && !new.is_empty()
+            && let Ok(Some(Overtaken { list, last })) = Box::pin(self.overtaken(&all)).await
+        {
+            new.retain(|input, _| !last.fingerprints.contains_key(input));
+            let (answer, full) = record(&self.host, &last, preview, new, all, reply).await?;
+            self.host.record_evaluated(last.request, answer).await?;
+            return Ok((list.into(), full));
+        }
+        record(&self.host, &self.question, preview, new, all, reply).await
     }
 
     /// Adds the dependencies on the tools that were asked; see `nested`.

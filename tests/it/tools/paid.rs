@@ -82,3 +82,34 @@ async fn after_a_failure_only_one_of_those_who_wait_pays_again() {
     assert_eq!(results.iter().filter(|result| result.is_err()).count(), 1);
     assert_eq!(runs.load(Ordering::SeqCst), 2);
 }
+
+#[tokio::test]
+async fn first_runs_that_overlap_and_read_different_files_are_both_kept() {
+    let host = Host::from(Node::builder().start().expect("a node"));
+    let (begun, mut has_begun) = tokio::sync::mpsc::channel(2);
+    let review = host.tool("review", 1, move |call: Call, (): ()| {
+        let begun = begun.clone();
+        async move {
+            let text = call.read_to_string(&call.list(".").await?[0]).await?;
+            if text == "slow" {
+                let (release, released) = tokio::sync::oneshot::channel::<()>();
+                begun.send(release).await.expect("the test waits");
+                drop(released.await);
+            }
+            Ok::<_, ToolError>(text)
+        }
+    });
+    let review = review.observed().key(&());
+    let [slow, quick] = ["slow", "quick"].map(|name| {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join(name), name).expect("writable");
+        (review.in_dir(dir.path()), dir)
+    });
+    let overtake = async {
+        let _release = has_begun.recv().await;
+        quick.0.call(&()).await
+    };
+    tokio::try_join!(slow.0.refresh(&()), overtake).expect("answers");
+    assert_eq!(slow.0.lookup(&()).await.expect("a hit").value, "slow");
+    assert_eq!(quick.0.lookup(&()).await.expect("a hit").value, "quick");
+}
