@@ -28,6 +28,7 @@ import {
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
+import { watchTimers } from "./timeouts.js";
 import { decode, encodeResult } from "./values.js";
 import { type Run, current, running, spoilOtherCopies } from "./variants.js";
 
@@ -80,6 +81,8 @@ export class Exchange {
   readonly #openChildren = new Set<Exchange>();
   /** How many reads of files have not given the function their outcome. */
   #openReads = 0;
+  #hasTimedOut = false;
+  #stopWatching?: () => void;
   /** What another node must be told if this one is lost. */
   readonly #reads: [Read, Promise<Outcome>][] = [];
   readonly #items: string[] = [];
@@ -141,6 +144,7 @@ export class Exchange {
 
   close(): void {
     this.#hangUp();
+    if (!this.isClosed) this.#stopWatching?.();
     this.isClosed = true;
     void this.#resumed?.then((response) => response?.close());
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
@@ -237,6 +241,7 @@ export class Exchange {
       this.question.checkArguments();
       this.question.checkCode();
     });
+    if (this.#claim && this.isMemoised) this.#stopWatching = watchTimers();
     const call = new Call((read) => this.#read(read));
     const result = this.running(() => {
       const returned = this.#tool.function.call(undefined, call, ...this.#args);
@@ -301,7 +306,14 @@ export class Exchange {
 
   async #answerWith(value: unknown): Promise<Answer<unknown>> {
     this.answer = { value, origin: "computed", id: null };
-    if (this.#openChildren.size > 0 || this.#openReads > 0) this.#isVolatile = true;
+    if (this.#hasTimedOut && !this.#isWaiting && !this.#isVolatile) {
+      const why = "one of its timeouts expired during a nested call or a read";
+      warnOnce(`the result of \`${this.#tool.name}\` is not cached, because ${why}`);
+    }
+    if (this.isMemoised && (this.#hasTimedOut || this.#isWaiting)) {
+      this.#isVolatile = true;
+      void this.#read({ kind: "timeout" });
+    }
     this.#ifRecorded(() => {
       this.question.checkArguments();
       this.question.checkCode();
@@ -493,6 +505,14 @@ export class Exchange {
 
   noteVolatile(): void {
     void this.#read({ kind: "volatile" });
+  }
+
+  get #isWaiting(): boolean {
+    return this.#openChildren.size > 0 || this.#openReads > 0;
+  }
+
+  noteTimeout(): void {
+    if (this.#stopWatching && this.#isWaiting) this.#hasTimedOut = true;
   }
 
   get accept(): string | undefined {

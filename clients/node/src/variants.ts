@@ -28,6 +28,8 @@ export interface Run {
   isWithin(run: Run): boolean;
   /** The function has used something that cannot be tracked. */
   noteVolatile(): void;
+  /** One of its waits has run out. It may have been for any of its open calls. */
+  noteTimeout(): void;
   /** The function runs the wasm module at this path. */
   noteModule(path: string): void;
 }
@@ -45,10 +47,11 @@ export interface Variant<D> {
 }
 
 /** The innermost call whose function is running. */
-export const current = new AsyncLocalStorage<Run>();
+export const current = new AsyncLocalStorage<Run | undefined>();
 
 /** The `current` of each copy of this package in the process. Other versions rely on this shape. */
-type Copies = AsyncLocalStorage<Pick<Run, "isClosed" | "isMemoised" | "noteVolatile">>[];
+type Copies = AsyncLocalStorage<RunOfCopy | undefined>[];
+type RunOfCopy = Pick<Run, "isClosed" | "isMemoised" | "noteVolatile">;
 const shared = globalThis as Record<symbol, Copies | undefined>;
 const copies = (shared[Symbol.for("evalmesh.current")] ??= []);
 copies.push(current);

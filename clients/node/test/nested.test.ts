@@ -202,3 +202,29 @@ test("a tool of another copy of the package keeps its caller from being cached",
   equal((await tool("around a copy", () => inner(), options).answer()).id, null);
   match(String(await warnings()), /another copy of the package/);
 });
+
+test("a timeout is not cached, although its call ends before the tool", async () => {
+  const waits: Record<string, (call: Promise<unknown>) => Promise<unknown>> = {
+    race: (call) => Promise.race([call, setTimeout(1)]),
+    rejection: (call) =>
+      new Promise((resolve, reject) => {
+        globalThis.setTimeout(() => reject(new Error("too slow")), 1);
+        call.then(resolve, reject);
+      }).catch(() => undefined),
+    sleep: () => setTimeout(1).then(() => new Promise((end) => globalThis.setTimeout(end, 1))),
+  };
+  for (const [key, wait] of Object.entries(waits)) {
+    let release = (): void => undefined;
+    const released = new Promise<void>((resolve) => (release = resolve));
+    const slow = tool(`slow for ${key}`, () => released, { observed: true, version: 1, key });
+    const waiting = async () => {
+      const call = slow();
+      await wait(call);
+      release();
+      await call;
+    };
+    const { id } = await tool(key, waiting, { observed: true, version: 1, key }).answer();
+    equal(id !== null, key === "sleep", key);
+  }
+  match(String(await warnings()), /one of its timeouts expired/);
+});

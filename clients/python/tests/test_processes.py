@@ -261,7 +261,7 @@ def test_a_tool_that_gives_up_on_a_queued_task_is_not_cached(node):
             return pool.submit(pid_for, "queued").done()
 
         try:
-            with pytest.warns(Warning, match="thread pool has not ended"):
+            with pytest.warns(Warning, match="pool has not ended"):
                 assert impatient.answer().id is None
         finally:
             is_free.set()

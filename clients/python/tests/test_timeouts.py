@@ -1,13 +1,16 @@
-"""Timeouts, and the tasks of thread pools."""
+"""Timeouts, threads and pools."""
 
 import asyncio
 import concurrent.futures
 import contextlib
 import inspect
+import multiprocessing.pool
 import sys
 import threading
+from pathlib import Path
 
 import pytest
+from support import python
 
 from evalmesh import tool
 
@@ -86,3 +89,100 @@ def test_the_callback_of_a_task_is_part_of_the_run():
             may_end.set()
 
     assert called_back.answer().id is None
+
+
+@pytest.mark.parametrize("how", ["join", "wait", "shield", "asyncio.wait", "sleep"])
+def test_a_timeout_counts_although_its_call_ends(how):
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    @tool(observed=True, version=1, key=how, name=f"slow for {how}")
+    def slow():
+        has_begun.set()
+        may_end.wait()
+
+    @tool(observed=True, version=1, key=how)
+    async def falls_back():
+        thread, never = threading.Thread(target=slow), asyncio.Future()
+        thread.start()
+        has_begun.wait()
+        if how == "join":
+            thread.join(0.01)
+        elif how == "wait":
+            concurrent.futures.wait([concurrent.futures.Future()], 0.01)
+        elif how == "shield":
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(asyncio.shield(never), 0.01)
+        else:
+            await (asyncio.sleep(0.01) if how == "sleep" else asyncio.wait([never], timeout=0.01))
+        may_end.set()
+        thread.join()
+
+    if how == "sleep":
+        assert asyncio.run(falls_back.answer()).id
+    else:
+        with pytest.warns(match="expired during a nested call"):
+            assert asyncio.run(falls_back.answer()).id is None
+
+
+@tool(version=1)
+def read_shared(call, path="file"):
+    return call.read_text(path)
+
+
+@pytest.mark.parametrize("how", ["thread", "older pool"])
+def test_calls_in_threads_are_nested(how):
+    @tool(observed=True, version=1, key=how)
+    def fans_out():
+        if how == "older pool":
+            return pool.map(read_shared, ["file"])
+        texts = []
+        thread = threading.Thread(target=lambda: texts.append(read_shared()))
+        thread.start()
+        thread.join()
+        return texts
+
+    with multiprocessing.pool.ThreadPool(1) as pool:
+        for text in ["old", "newer"]:
+            Path("file").write_text(text)
+            assert fans_out() == [text]
+            assert fans_out.answer().origin != "computed"
+
+
+def test_the_thread_of_a_shared_pool_does_not_stay_with_the_tool_that_started_it():
+    stamp = tool(volatile=True, name="stamp")(lambda: None)
+
+    @tool(observed=True, version=1, key=None)
+    def starts_pool():
+        yield pool.submit(int).result()
+        runs.append(1)
+
+    runs = []
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        for _ in range(2):
+            for _ in starts_pool():
+                pool.submit(stamp).result()
+    assert runs == [1]
+
+
+IN_PROCESSES = """
+import multiprocessing
+
+@evalmesh.tool(version=1)
+def read(call, path): return call.read_text(path)
+
+@evalmesh.tool(observed=True, version=1)
+def outer(method, asks):
+    with multiprocessing.get_context(method).Pool(1) as pool:
+        return pool.apply(read if asks else str, ["file"])
+
+if __name__ == "__main__":
+    for case in [("fork", True), ("spawn", True), ("spawn", False)]:
+        answer = outer.answer(*case)
+        print(answer.value, bool(answer.id), end=" ")
+"""
+
+
+def test_a_call_in_a_process_is_nested_or_leaves_its_caller_uncached():
+    for text in ["old", "newer"]:
+        Path("file").write_text(text)
+        assert python(IN_PROCESSES) == f"{text} True {text} False file True "

@@ -74,6 +74,7 @@ pub(super) enum Read {
     Exists { path: String },
     Env { name: String, value: Option<String> },
     Volatile,
+    Timeout,
 }
 
 #[derive(Deserialize)]
@@ -102,6 +103,10 @@ impl Claim {
             }
             Read::Env { name, value } => {
                 call.track_variable(&name, value.as_deref());
+                Ok(Json::Null)
+            }
+            Read::Timeout => {
+                call.note_unfinished_call();
                 Ok(Json::Null)
             }
             Read::Volatile => {

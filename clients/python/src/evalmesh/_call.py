@@ -10,7 +10,7 @@ import typing
 from collections.abc import Callable, Iterator
 from typing import Any, ParamSpec, TypeVar
 
-from . import _variants
+from . import _runs
 from ._values import tag_bytes, untag
 
 P = ParamSpec("P")
@@ -70,10 +70,10 @@ class Call:
         return random.random()
 
     def ask(self, tool: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Calls another tool from another thread. Its own thread and executors just call it."""
+        """Calls another tool from a thread that this one has not started or given a task."""
         context = self._context()
         result = context.run(tool, *args, **kwargs)
-        return typing.cast(T, _variants.continue_in(context[_variants.current], result))
+        return typing.cast(T, _runs.continue_in(context[_runs.current], result))
 
     def _read(self, kind: str, path: StrPath) -> Any:
         path = os.fspath(path)

@@ -15,7 +15,7 @@ from collections import abc
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 
-from . import _classes, _codecs, _kinds, _results, _source, _variants
+from . import _classes, _codecs, _kinds, _results, _runs, _source, _variants
 from ._call import Call
 from ._errors import Error, warn_once
 from ._identity import Code, Given, HiddenState, Identity
@@ -174,7 +174,7 @@ class Definition:
         other.options = {**self.options, **options}
         for name in options.keys() & {"dir", "tape"}:
             other.options[name] = os.path.abspath(other.options[name])
-        other._is_new, run = False, _variants.running()
+        other._is_new, run = False, _runs.running()
         code = self.inner.__code__
         site = (code.co_filename, code.co_firstlineno)
         variant = _variants.Variant({**self.fields, **other.options}, self.identity, site)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import (
     _abandoned,
+    _concurrency,
     _former,
     _http,
     _inputs,
@@ -20,12 +21,13 @@ from . import (
     _permits,
     _results,
     _resume,
-    _variants,
+    _runs,
 )
 from ._call import Call, read_locally
 from ._definition import Answer, Definition, Misfit
 from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
 from ._http import Connection, finish
+from ._pending import Pending
 from ._values import to_json
 
 if TYPE_CHECKING:
@@ -39,15 +41,6 @@ _LOCAL_CLASS = (
     "define the class at the top of a module"
 )
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
-
-
-def _mentions(data: Any, text: str) -> bool:
-    if isinstance(data, dict | list):
-        items = [*data, *data.values()] if isinstance(data, dict) else data
-        return any(_mentions(item, text) for item in items)
-    return (
-        text.encode() in data if isinstance(data, bytes) else isinstance(data, str) and text in data
-    )
 
 
 class Exchange:
@@ -76,13 +69,8 @@ class Exchange:
         # The cached items that the caller has got, and those of them that the node will send again.
         self._given: list[Any] = []
         self._repeated: list[Any] = []
-        # The nested calls whose results the function has not been given.
-        self.open_calls: set[object] = set()
-        # The futures of its tasks in thread pools, which may not have reached their calls yet.
-        self.open_tasks: set[Any] = set()
-        parent: Exchange | None = _variants.current.get()
-        # A task that a tool started may outlive it.
-        self._parent = parent if parent and not parent.is_closed else None
+        self.pending = Pending()
+        self._parent: Exchange | None = _runs.caller()
         try:
             is_taped = bool(self._parent and self._parent._is_taped())
             self._asked = tool.request(args, kwargs, is_taped)
@@ -103,11 +91,11 @@ class Exchange:
             self._inherited = _nested.inherited(self.request, parent.request | parent._inherited)
         if "dir" not in self.request:
             self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
-        self.began, self._variant = _variants.next_number(), tool.variant
+        self.began, self._variant = _runs.begin_call(), tool.variant
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
             self._parent._has_children = True
-            self._parent.open_calls.add(self)
+            self._parent.pending.calls.add(self)
         self.answer: Answer[Any] | None = None
         self._response: Connection | None = None
         self._claim: tuple[_http.Address, str] | None = None
@@ -130,7 +118,7 @@ class Exchange:
         if self._parent and self._parent.is_memoised and self._made:
             self._parent._calls.append(self._made)
         if self._parent:
-            self._parent.open_calls.discard(self)
+            self._parent.pending.calls.discard(self)
 
     def stack(self) -> "list[Exchange]":
         stack = [self]
@@ -253,7 +241,7 @@ class Exchange:
         self._is_volatile |= inner.tool.is_derived_to_run()
         # The path of the checkout is not in this tool's key.
         asked = [inner.request["arguments"], inner.tool.derived_dir()]
-        if self._root and _mentions(asked, self._root):
+        if self._root and _results.mentions(asked, self._root):
             await self._track_variable(_inputs.CHECKOUT, inner._blocking)
         if inner._asked.has_decimals:
             await self._track_variable(_inputs.DECIMALS, inner._blocking)
@@ -379,6 +367,7 @@ class Exchange:
             self._give_up(TypeError(_CHANGED))
             self._args, self._kwargs = self._snapshot or (self._args, self._kwargs)
         _models.announce(self)
+        _concurrency.install()
         args, index = self._args, self.tool.call_index
         if index is not None:
             call = Call(self._track, self._context)
@@ -391,11 +380,11 @@ class Exchange:
         )
 
     def running(self) -> contextlib.AbstractContextManager[None]:
-        return _variants.within(self)
+        return _runs.within(self)
 
     def _context(self) -> contextvars.Context:
         context = contextvars.copy_context()
-        context.run(_variants.current.set, self)
+        context.run(_runs.current.set, self)
         return context
 
     def _track(self, read: dict[str, Any]) -> dict[str, Any] | None:
@@ -436,6 +425,11 @@ class Exchange:
         """The function has used something that cannot be tracked."""
         self._track({"kind": "volatile"})
 
+    def for_process(self) -> tuple[str, tuple[_http.Address, str] | None]:
+        """Its name and claim, for a task that it gives to another process."""
+        self.pending.has_used_processes = True
+        return self.tool.name, self._claim
+
     def accepted(self) -> str | None:
         """Its own `accept`, or else that of its caller."""
         return self.request.get("accept") or (self._parent.accepted() if self._parent else None)
@@ -466,7 +460,7 @@ class Exchange:
         data = self.tool.encode(value, is_item)
         if self.tool.is_shared and _results.is_exact(data):
             await self._track_variable(_inputs.PYTHON, self._blocking)
-        if self._root and _mentions(data, self._root):
+        if self._root and _results.mentions(data, self._root):
             raise TypeError("it has the path of this checkout, and others share its key")
         return data
 
@@ -489,13 +483,7 @@ class Exchange:
         if was_suspended and (self._claim or self._is_lost) and self._has_other_arguments():
             self._give_up(TypeError(_CHANGED))
         if self._claim or self._is_lost:
-            self._is_volatile |= bool(self.open_calls)
-            if self.is_memoised and _variants.has_left_a_task(self.open_tasks, self.open_calls):
-                self._is_volatile = True
-                warn_once(
-                    f"the result of `{self.tool.name}` is not cached, because a task that it gave "
-                    "to a thread pool has not ended in time; wait for the task"
-                )
+            await self._check_pending()
             if self.tool.has_changed(self.request, self._is_taped()):
                 self._is_volatile = True
                 warn_once(
@@ -519,6 +507,18 @@ class Exchange:
                 self.answer = self._answer_of(end)
         return self.answer
 
+    async def _check_pending(self) -> None:
+        has_open_calls = bool(self.pending.calls)
+        why = self.pending.why_not_cached(self._has_children)
+        if not self.is_memoised or not (why or has_open_calls):
+            return
+        # A call that has failed or was cancelled is a reason that the tool knows itself.
+        if why and not self._is_volatile:
+            warn_once(f"the result of `{self.tool.name}` is not cached, because {why}")
+        self._is_volatile = True
+        if not self.pending.doubt:
+            await self._tell("read", {"kind": "timeout"}, self._blocking)
+
     def _warn_if_never_cached(self) -> None:
         has_no_input = self.tool.call_index is None and not self._has_children
         if self.request["class"] == "tracked" and has_no_input:
@@ -533,7 +533,7 @@ class Exchange:
             return await self._commit(data)
         except Unavailable:
             self._hang_up()
-            if self.began < _variants.last_fork():
+            if self.began < _runs.last_fork() or self.pending.has_used_processes:
                 raise  # Only the lost node knew which tools a child process has asked.
         if self._watch and (resumed := self._watch.end()):
             resumed.set_blocking(self._blocking)

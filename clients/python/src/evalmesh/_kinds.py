@@ -53,9 +53,8 @@ OF_FUNCTIONS = re.compile(
 )
 # What the wrappers of tools, and those that dispatch, retry or cache, keep there.
 OF_WRAPPERS = re.compile(r"registry|retry|statistics|cache(_.*)?|options|sample|forget|answer")
-# Tools that these run are not nested.
+# What these run is not part of the calling tool.
 PROCESSES = {"Pool", "Process", "ProcessPoolExecutor", "Parallel"}
-WORKERS = {"Thread", "Timer", "ThreadPool", *PROCESSES}
 _LOADED_AT = time.time()
 
 

@@ -19,7 +19,7 @@ import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from . import _http, _node, _variants
+from . import _http, _node, _runs
 from ._errors import Error
 from ._values import to_json
 
@@ -114,7 +114,7 @@ def _prepare(url: str, headers: Any) -> str:
         with contextlib.suppress(Error):
             tell_secrets(os.environ["EVALMESH_API_URL"], os.environ["EVALMESH_API_TOKEN"])
     added = {}
-    if run := _variants.running():
+    if run := _runs.running():
         added = _headers_of(run)
     elif threading.current_thread() is not threading.main_thread():
         # The thread may work for any of the running tools. A new answer is right for each.

@@ -6,8 +6,9 @@ from typing import Any
 
 from . import _http, _inputs, _variants
 from ._definition import Definition, with_environment
+from ._runs import Run
 from ._values import to_json
-from ._variants import TOOL_PREFIX, Run, Variant
+from ._variants import TOOL_PREFIX, Variant
 
 _UNKNOWN = (
     "which is defined while it runs, so its answer is not reused; define both beforehand, with any "

@@ -4,7 +4,7 @@ import contextlib
 import os
 import re
 
-from . import _variants
+from . import _runs
 from ._errors import Error, warn_once
 
 
@@ -37,7 +37,7 @@ def _mounts_below(directories: list[str]) -> list[str]:
 
 def note_module(path: str | os.PathLike[str]) -> None:
     """Makes a wasm module an input of the tool that runs it."""
-    for run in _variants.possibly_running():
+    for run in _runs.possibly_running():
         run.note_module(os.fspath(path))
 
 
@@ -47,6 +47,6 @@ def note_untracked() -> None:
 
 
 def note_uncached(reason: str) -> None:
-    for run in _variants.possibly_running():
+    for run in _runs.possibly_running():
         run.note_volatile()
         warn_once(f"a tool is not cached if it {reason}")

@@ -7,7 +7,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
-from . import _node, _variants
+from . import _node, _runs
 from ._errors import Error, NodeLost, ProgramError, Trap, Unavailable, from_json, warn_once
 from ._http import Connection, finish
 from ._paths import absolute, inodes, note_module, note_untracked
@@ -162,7 +162,7 @@ async def _amap(request: dict[str, Any], check: bool) -> AsyncIterator[Output | 
 
 async def start(path: str, request: dict[str, Any], blocking: bool) -> Connection:
     """Sends the request of a program. The caller closes the response."""
-    run = _variants.current.get()
+    run = _runs.current.get()
     if run and (accept := run.accepted()):
         request = request | {"accept": accept}
     try:
@@ -269,7 +269,7 @@ def _outcome(data: dict[str, Any], check: bool) -> Output | Trap:
 
 def _noted(error: Error) -> Error:
     """An error is not cached, so neither is a tool that catches it."""
-    for run in _variants.possibly_running():
+    for run in _runs.possibly_running():
         run.note_volatile()
     return error
 

@@ -157,3 +157,12 @@ def difference(value: Any, copy: Any) -> str | None:
     if not is_same:
         return f"{kind.__qualname__} would come back changed"
     return next(filter(None, (difference(*pair) for pair in pairs)), None)
+
+
+def mentions(data: Any, text: str) -> bool:
+    if isinstance(data, dict | list):
+        items = [*data, *data.values()] if isinstance(data, dict) else data
+        return any(mentions(item, text) for item in items)
+    return (
+        text.encode() in data if isinstance(data, bytes) else isinstance(data, str) and text in data
+    )

@@ -9,11 +9,11 @@ import types
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
-from . import _variants
+from . import _runs
 from ._bindings import TOOL
 from ._call import Call
 from ._definition import NO_KEY, Answer, Definition, Options
-from ._errors import Error, warn_once
+from ._errors import Error
 from ._exchange import Exchange
 from ._http import finish
 from ._values import to_json
@@ -168,7 +168,7 @@ def _counted_at_once(
         return plain
 
     def start(*args: Any, **kwargs: Any) -> Any:
-        started = make(tool, _variants.announce_call())(*args, **kwargs)
+        started = make(tool, _runs.announce_call())(*args, **kwargs)
         started.__name__, started.__qualname__ = tool.inner.__name__, tool.inner.__qualname__
         return started
 
@@ -222,7 +222,7 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
         finish(exchange.look_up())
         if exchange.answer:
             return exchange.answer
-        with _variants.occupying(exchange):
+        with _runs.occupying(exchange):
             value = exchange.start()
         return finish(exchange.commit(value))
 
@@ -254,23 +254,16 @@ def _noting_cancellation(exchange: Exchange) -> Generator[None, None, None]:
         raise
     finally:
         if cancellations() > before and not has_failed:
-            _leave_uncached(exchange, "its task was cancelled, perhaps by its own `TaskGroup`")
-
-
-def _leave_uncached(exchange: Exchange, why: str) -> None:
-    if exchange.is_memoised:
-        exchange.open_calls.add(object())
-        warn_once(f"the result of `{exchange.tool.name}` is not cached, because {why}")
+            exchange.pending.doubt = "its task was cancelled, perhaps by its own `TaskGroup`"
 
 
 def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool) -> Exchange:
     exchange = Exchange(tool, args, kwargs, blocking)
-    occupant = _variants.occupant()
+    occupant = _runs.occupant()
     if occupant and not occupant.is_closed and occupant not in exchange.stack():
-        _leave_uncached(
-            occupant,
+        occupant.pending.doubt = (
             f"it calls `{tool.name}` in another context, as of an `asyncio.Runner`; pass that "
-            "`context=contextvars.copy_context()`",
+            "`context=contextvars.copy_context()`"
         )
     return exchange
 
@@ -318,7 +311,7 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
             resume, given = generator.send, None
             while True:
                 try:
-                    with _variants.occupying(exchange):
+                    with _runs.occupying(exchange):
                         item = resume(given)
                 except StopIteration as stop:
                     return finish(exchange.commit(stop.value)).value

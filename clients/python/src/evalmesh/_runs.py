@@ -1,0 +1,179 @@
+"""Which running tool the present code works for.
+
+That is the run in the context variable `current`, or else the one that has started this thread.
+`_concurrency` passes it on to threads and pools.
+"""
+
+import contextlib
+import contextvars
+import inspect
+import itertools
+import os
+import threading
+import weakref
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
+from typing import Any, Protocol
+
+from ._http import Address
+from ._pending import Pending
+
+
+class Run(Protocol):
+    """A call whose function may be running."""
+
+    is_closed: bool
+    is_memoised: bool
+    pending: Pending
+    # What `next_number` gave before the run.
+    began: int
+
+    def note_volatile(self) -> None: ...
+
+    def note_module(self, path: str) -> None: ...
+
+    def for_process(self) -> tuple[str, tuple[Address, str] | None]: ...
+
+
+# The innermost call whose function is running.
+current: contextvars.ContextVar[Any] = contextvars.ContextVar("call", default=None)
+# The run that has started this thread, by a weak reference since the thread may long outlive it.
+# An event loop or a library's worker runs the jobs of others in their contexts, which lack this.
+starter: contextvars.ContextVar[Any] = contextvars.ContextVar("starter", default=None)
+_started: "weakref.WeakSet[Run]" = weakref.WeakSet()
+_numbers = itertools.count()
+_last_fork = _last_call = -1
+_thread = threading.local()
+# Reentrant, because a finalizer may define a tool.
+lock = threading.RLock()
+
+
+def _renew_lock() -> None:
+    global lock
+    lock = threading.RLock()
+
+
+def _note_fork() -> None:
+    global _last_fork
+    _last_fork = next_number()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_note_fork, after_in_child=_renew_lock)
+
+
+def last_fork() -> int:
+    """What `next_number` gave when this process last forked."""
+    return _last_fork
+
+
+def next_number() -> int:
+    return next(_numbers)
+
+
+def running() -> Run | None:
+    """The call whose function the present code is part of. A task may outlive that."""
+    run: Run | None = current.get()
+    return run if run and run.is_memoised and not run.is_closed else None
+
+
+def caller() -> Any:
+    """The run in which a call would be nested. A task or thread may outlive that."""
+    run = current.get()
+    if run is None and (reference := starter.get()):
+        run = reference()
+    return run if run and not run.is_closed else None
+
+
+def begin_call() -> int:
+    """Returns its number."""
+    global _last_call
+    _last_call = number = next_number()
+    return number
+
+
+def last_call() -> int:
+    return _last_call
+
+
+def possibly_running() -> list[Run]:
+    """As `running`, but a thread that is in no call may work for any of them."""
+    if current.get() or threading.current_thread() is threading.main_thread():
+        return [run] if (run := running()) else []
+    with lock:
+        return [run for run in _started if run.is_memoised and not run.is_closed]
+
+
+@contextlib.contextmanager
+def within(run: Run | None) -> Iterator[None]:
+    """Makes a run the parent of the tools that are called meanwhile."""
+    if run:
+        with lock:
+            _started.add(run)
+    token = current.set(run)
+    try:
+        yield
+    finally:
+        current.reset(token)
+
+
+@contextlib.contextmanager
+def occupying(run: Run | None) -> Iterator[None]:
+    """As `within`, for code that does not suspend, so that all calls of this thread are for it."""
+    outer, _thread.occupant = occupant(), run
+    try:
+        with within(run):
+            yield
+    finally:
+        _thread.occupant = outer
+
+
+def occupant() -> Any:
+    return getattr(_thread, "occupant", None)
+
+
+def announce_call() -> Callable[[], None]:
+    """Opens a call of the running tool. The result closes it, if the call begins in that run."""
+    if not (run := running()):
+        return lambda: None
+    token = object()
+    run.pending.calls.add(token)
+    return lambda: run.pending.calls.discard(token) if running() is run else None
+
+
+def continue_in(run: Run, result: Any) -> Any:
+    """Lets a coroutine or generator be part of a run. Its code has not begun yet."""
+    if inspect.iscoroutine(result):
+        return _await_in(run, result)
+    if inspect.isgenerator(result):
+        return _iterate_in(run, result)
+    return _iterate_async_in(run, result) if inspect.isasyncgen(result) else result
+
+
+async def _await_in(run: Run, awaitable: Awaitable[Any]) -> Any:
+    with within(run):
+        return await awaitable
+
+
+def _iterate_in(run: Run, generator: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+    with contextlib.closing(generator):
+        sent = None
+        while True:
+            try:
+                with within(run):
+                    item = generator.send(sent)
+            except StopIteration as stop:
+                return stop.value
+            sent = yield item
+
+
+async def _iterate_async_in(
+    run: Run, generator: AsyncGenerator[Any, Any]
+) -> AsyncGenerator[Any, Any]:
+    async with contextlib.aclosing(generator):
+        sent = None
+        while True:
+            try:
+                item = await _await_in(run, generator.asend(sent))
+            except StopAsyncIteration:
+                return
+            sent = yield item
