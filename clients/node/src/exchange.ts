@@ -28,7 +28,7 @@ import {
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
-import { watchTimers } from "./timeouts.js";
+import { Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
 import { decode, encodeResult } from "./values.js";
 import { type Run, current, running, spoilOtherCopies } from "./variants.js";
 
@@ -52,6 +52,7 @@ const MAX_RETRIES = 7;
 export class Exchange {
   answer?: Answer<unknown>;
   isClosed = false;
+  readonly timing = new Timing();
   readonly question: Question;
   readonly #tool: Definition;
   readonly #args: unknown[];
@@ -81,7 +82,6 @@ export class Exchange {
   readonly #openChildren = new Set<Exchange>();
   /** How many reads of files have not given the function their outcome. */
   #openReads = 0;
-  #hasTimedOut = false;
   #stopWatching?: () => void;
   /** What another node must be told if this one is lost. */
   readonly #reads: [Read, Promise<Outcome>][] = [];
@@ -110,6 +110,7 @@ export class Exchange {
     if (!outer) return;
     this.#inherited = inherited(tool.options, { ...outer.#tool.options, ...outer.#inherited });
     outer.#openChildren.add(this);
+    this.setAwaited(true);
     outer.#dependOn(this);
   }
 
@@ -139,7 +140,7 @@ export class Exchange {
   }
 
   withPermit<T>(work: () => Promise<T>): Promise<T> {
-    return withPermit(this.#parent, work);
+    return unwatched(() => withPermit(this.#parent, work));
   }
 
   close(): void {
@@ -149,6 +150,9 @@ export class Exchange {
     void this.#resumed?.then((response) => response?.close());
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);
+    this.setAwaited(false);
+    const wasHeld = ["memory", "disk"].includes(this.answer?.origin ?? "");
+    if (this.#parent && !wasHeld) this.#parent.timing.hasSlowCall = true;
     if (this.#parent && this.#made) this.#parent.#calls.push(this.#made);
     // A variant keeps the run that has defined it, perhaps for long.
     if (this.#calls.splice(0).length > 0) this.#isVolatile = true;
@@ -306,14 +310,7 @@ export class Exchange {
 
   async #answerWith(value: unknown): Promise<Answer<unknown>> {
     this.answer = { value, origin: "computed", id: null };
-    if (this.#hasTimedOut && !this.#isWaiting && !this.#isVolatile) {
-      const why = "one of its timeouts expired during a nested call or a read";
-      warnOnce(`the result of \`${this.#tool.name}\` is not cached, because ${why}`);
-    }
-    if (this.isMemoised && (this.#hasTimedOut || this.#isWaiting)) {
-      this.#isVolatile = true;
-      void this.#read({ kind: "timeout" });
-    }
+    this.#checkTiming();
     this.#ifRecorded(() => {
       this.question.checkArguments();
       this.question.checkCode();
@@ -498,7 +495,11 @@ export class Exchange {
     // Nobody waits for the other kinds.
     const count = read.path === undefined ? 0 : 1;
     this.#openReads += count;
-    const outcome = this.#track(read).finally(() => (this.#openReads -= count));
+    if (count > 0) this.timing.beginWait(read);
+    const outcome = this.#track(read).finally(() => {
+      this.#openReads -= count;
+      this.timing.endWait(read);
+    });
     this.#reads.push([read, outcome]);
     return outcome;
   }
@@ -507,12 +508,19 @@ export class Exchange {
     void this.#read({ kind: "volatile" });
   }
 
-  get #isWaiting(): boolean {
-    return this.#openChildren.size > 0 || this.#openReads > 0;
+  /** The caller of a stream waits only when it has asked for an item. */
+  setAwaited(isAwaited: boolean): void {
+    if (isAwaited) this.#parent?.timing.beginWait(this);
+    else this.#parent?.timing.endWait(this);
   }
 
-  noteTimeout(): void {
-    if (this.#stopWatching && this.#isWaiting) this.#hasTimedOut = true;
+  /** Keeps a result from being cached that may have been made without a call or a read. */
+  #checkTiming(): void {
+    const hasDropped = this.#openChildren.size > 0 || this.#openReads > 0;
+    if (!this.#stopWatching || !(hasDropped || this.timing.mayHaveTimedOut(this.#isTaped))) return;
+    if (!hasDropped && !this.#isVolatile) warnOfTimer(this.#tool.name);
+    this.#isVolatile = true;
+    void this.#read({ kind: "timeout" });
   }
 
   get accept(): string | undefined {

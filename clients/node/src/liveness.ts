@@ -7,7 +7,6 @@
 import { get } from "node:http";
 
 import { EvalmeshError } from "./errors.js";
-import { current } from "./variants.js";
 
 export const SILENCE_MILLIS = 10_000;
 const PROBE_MILLIS = 10_000;
@@ -41,8 +40,7 @@ export function whileAlive<T>(url: string, awaited: Promise<T>): Promise<T> {
       if (!(await probe(url, PROBE_MILLIS))) reject(new Unresponsive(url));
       else if (!isOver) timer.refresh();
     };
-    // The timers of a probe are no timeouts of the calling tool.
-    const timer = setTimeout(() => void current.run(undefined, check), SILENCE_MILLIS).unref();
+    const timer = setTimeout(() => void check(), SILENCE_MILLIS).unref();
     void awaited.then(resolve, reject).finally(() => {
       isOver = true;
       clearTimeout(timer);

@@ -2,29 +2,58 @@
  * Notices the timeouts of running tools.
  *
  * JavaScript cannot cancel a call. One that has timed out may still end before its tool does, and
- * would then seem to have been used. So a timer counts as a timeout if it decides a `Promise.race`
- * or `Promise.any`, or settles a promise in any other way than a plain sleep does.
+ * would then seem to have been used. Libraries build timeouts in many ways, but each needs a timer
+ * to wake the tool while the call is open.
  */
 
-import { executionAsyncResource } from "node:async_hooks";
+import { createHook, executionAsyncResource } from "node:async_hooks";
+import { inspect } from "node:util";
 import v8 from "node:v8";
 
-import { running } from "./variants.js";
+import { warnOnce } from "./errors.js";
+import { current, running } from "./variants.js";
 
-/** The fields of Node's `Timeout`. */
-interface Timer {
-  _onTimeout?: (() => void) | null;
-  _timerArgs?: unknown[];
-  _repeat?: number | null;
+/** What timers have done to a run while it was waiting for a nested call or a read. */
+export class Timing {
+  /** Whether one of its calls was not in the cache of its own node. */
+  hasSlowCall = false;
+  /** It may only have slept. */
+  wasWoken = false;
+  /** A timer has decided a race, or has led to a rejection. */
+  hasTimedOut = false;
+  /** What it waits for, oldest first, each with the number of timers' turns before that began. */
+  readonly #waits = new Map<object, number>();
+
+  beginWait(awaited: object): void {
+    this.#waits.set(awaited, turns);
+  }
+
+  endWait(awaited: object): void {
+    this.#waits.delete(awaited);
+  }
+
+  /** Whether it was waiting before the present timer fired. */
+  wasWaiting(): boolean {
+    const [oldest = turns] = this.#waits.values();
+    return oldest < turns;
+  }
+
+  /** A tool that only sleeps is cached by its next run, which has hits. A tape may have no next. */
+  mayHaveTimedOut(isTaped: boolean): boolean {
+    return this.hasTimedOut || (this.wasWoken && this.hasSlowCall && !isTaped);
+  }
 }
 
-/** How `resolve` prints, or a function that only calls it. */
-const ENDS_SLEEP = /^function \(\) \{ \[native code\] \}$|^\(\)\s*=>[\s{]*resolve\(\)[\s;}]*$/;
+const BRIEFLY = { depth: 0, colors: false, customInspect: false, maxStringLength: 0 };
+const DEFERRING = new Set(["Immediate", "Microtask", "TickObject"]);
 
+/** The callbacks to which timers have left their work. */
+const deferred = new WeakSet();
 let watchers = 0;
 let stopHook: (() => void) | undefined;
 /** Whether the present code is a timer's, or reacts to a promise that this has settled. */
 let isTurnOfTimer = false;
+let turns = 0;
 let hasWrappedRaces = false;
 
 /** Looks for timeouts until the result is called. The hook costs a little for each promise. */
@@ -32,7 +61,12 @@ export function watchTimers(): () => void {
   if (watchers++ === 0) {
     wrapRaces();
     try {
-      stopHook = v8.promiseHooks.onSettled(onSettled) as () => void;
+      const stopSettled = v8.promiseHooks.onSettled(onSettled) as () => void;
+      const hook = createHook({ init: onInit }).enable();
+      stopHook = () => {
+        stopSettled();
+        hook.disable();
+      };
     } catch {
       // Other runtimes lack it. There, only a call that outlasts its tool is noticed.
     }
@@ -42,15 +76,46 @@ export function watchTimers(): () => void {
   };
 }
 
-function onSettled(): void {
-  const timer: Timer = executionAsyncResource();
-  if (!timer._onTimeout || timer._repeat) return;
-  const hasValue = timer._timerArgs?.[0] !== undefined;
-  if (hasValue || !ENDS_SLEEP.test(String(timer._onTimeout))) running()?.noteTimeout();
-  if (isTurnOfTimer) return;
-  isTurnOfTimer = true;
-  // A tick that a microtask adds comes after all microtasks.
-  queueMicrotask(() => process.nextTick(() => (isTurnOfTimer = false)));
+export function warnOfTimer(tool: string): void {
+  warnOnce(
+    `this result of \`${tool}\` is not cached, because a timer woke it during a nested call, as ` +
+      "a timeout does; if it only sleeps or limits a rate, do that in the inner tool",
+  );
+}
+
+/** Runs the client's own work, whose timers and promises are not those of the calling tool. */
+export function unwatched<T>(work: () => T): T {
+  return current.run(undefined, work);
+}
+
+function isInTimer(): boolean {
+  const resource = executionAsyncResource();
+  return resource.constructor?.name === "Timeout" || deferred.has(resource);
+}
+
+function onInit(_id: number, type: string, _trigger: number, resource: object): void {
+  if (DEFERRING.has(type) && isInTimer()) deferred.add(resource);
+}
+
+function onSettled(promise: Promise<unknown>): void {
+  if (!isTurnOfTimer) {
+    if (!isInTimer()) return;
+    isTurnOfTimer = true;
+    turns += 1;
+    // A tick that a microtask adds comes after all microtasks.
+    queueMicrotask(() => process.nextTick(() => (isTurnOfTimer = false)));
+  }
+  const timing = running()?.timing;
+  if (!timing?.wasWaiting()) return;
+  timing.wasWoken = true;
+  // The hook comes before the promise has its state.
+  queueMicrotask(() => (timing.hasTimedOut ||= isRejected(promise)));
+}
+
+/** A handler would hide an unhandled rejection. */
+function isRejected(promise: Promise<unknown>): boolean {
+  const text = inspect(promise, BRIEFLY);
+  return /^[^{]*\{\s*<rejected>/.test(text);
 }
 
 function wrapRaces(): void {
@@ -60,7 +125,11 @@ function wrapRaces(): void {
     const apply = (race: () => unknown, kind: unknown, args: unknown[]): Promise<unknown> => {
       const first = Reflect.apply(race, kind, args) as Promise<unknown>;
       const run = running();
-      return run?.isMemoised ? first.finally(() => isTurnOfTimer && run.noteTimeout()) : first;
+      // A pool races many jobs, and goes on waiting for those that lose.
+      const isPair = Array.isArray(args[0]) && args[0].length === 2;
+      if (!run?.isMemoised || !isPair) return first;
+      const { timing } = run;
+      return first.finally(() => (timing.hasTimedOut ||= isTurnOfTimer && timing.wasWaiting()));
     };
     Reflect.set(Promise, name, new Proxy(Reflect.get(Promise, name) as () => unknown, { apply }));
   }

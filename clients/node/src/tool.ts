@@ -4,6 +4,7 @@ import type { Call } from "./call.js";
 import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./definition.js";
 import { define, keysOf, withOptions } from "./definition.js";
 import { Exchange } from "./exchange.js";
+import { unwatched } from "./timeouts.js";
 import { tools } from "./walk.js";
 
 interface Methods<A extends unknown[]> {
@@ -91,8 +92,10 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
   void producers.get(request)?.runAhead();
   let producer: Producer | undefined;
   try {
-    for (let next; (next = await exchange.lookUp());) {
+    for (let next; (next = await unwatched(() => exchange.lookUp()));) {
+      exchange.setAwaited(false);
       if ((yield next.item) !== undefined) throw new TypeError(TAKES_NO_VALUE);
+      exchange.setAwaited(true);
     }
     if (exchange.answer) return exchange.answer.value;
     producers.set(request, (producer = new Producer(exchange)));
@@ -101,7 +104,9 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
       if (next.done) return next.value;
       let sent: unknown;
       try {
+        exchange.setAwaited(false);
         sent = yield next.value;
+        exchange.setAwaited(true);
       } catch (error) {
         step = producer.throw(error);
         continue;
@@ -163,7 +168,7 @@ class Producer {
 
   #step(resume: () => Step | Promise<Step>): Promise<Step> {
     const exchange = this.#exchange;
-    const step = this.#last.then(async (): Promise<Step> => {
+    const advance = async (): Promise<Step> => {
       if (this.#isOver) return { done: true, value: undefined };
       const { done, value } = await exchange.running(resume);
       if (!done) {
@@ -173,7 +178,8 @@ class Producer {
       }
       this.#isOver = true;
       return { done, value: (await exchange.commit(value)).value };
-    });
+    };
+    const step = unwatched(() => this.#last.then(advance));
     this.#last = step.catch(() => {
       this.#isOver = true;
       exchange.close();

@@ -16,20 +16,21 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import type { Timing } from "./timeouts.js";
+
 export const TOOL_PREFIX = "=tool ";
 
 /** A call whose function may be running. */
 export interface Run {
   readonly isClosed: boolean;
   readonly isMemoised: boolean;
+  readonly timing: Timing;
   /** Its own `accept`, or else that of its caller. */
   readonly accept: string | undefined;
   /** Whether it is that run, or is nested in it. */
   isWithin(run: Run): boolean;
   /** The function has used something that cannot be tracked. */
   noteVolatile(): void;
-  /** One of its waits has run out. It may have been for any of its open calls. */
-  noteTimeout(): void;
   /** The function runs the wasm module at this path. */
   noteModule(path: string): void;
 }

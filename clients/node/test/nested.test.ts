@@ -211,7 +211,7 @@ test("a timeout is not cached, although its call ends before the tool", async ()
         globalThis.setTimeout(() => reject(new Error("too slow")), 1);
         call.then(resolve, reject);
       }).catch(() => undefined),
-    sleep: () => setTimeout(1).then(() => new Promise((end) => globalThis.setTimeout(end, 1))),
+    sleep: () => setTimeout(1),
   };
   for (const [key, wait] of Object.entries(waits)) {
     let release = (): void => undefined;
@@ -223,8 +223,28 @@ test("a timeout is not cached, although its call ends before the tool", async ()
       release();
       await call;
     };
-    const { id } = await tool(key, waiting, { observed: true, version: 1, key }).answer();
-    equal(id !== null, key === "sleep", key);
+    // On a tape, only the clear signs of a timeout count.
+    const tape = key === "sleep" ? {} : { tape: `${key}.jsonl` };
+    const outer = tool(key, waiting, { observed: true, version: 1, key, ...tape });
+    equal((await outer.answer()).id, null, key);
+    if (key === "sleep") notEqual((await outer.answer()).id, null);
   }
-  match(String(await warnings()), /one of its timeouts expired/);
+  match(String(await warnings()), /a timer woke it/);
+});
+
+test("the sleeps of inner tools, and those between calls or items, are no timeouts", async () => {
+  const options = { observed: true, version: 1 };
+  const nap = tool("nap", (_, millis: number) => setTimeout(millis), options);
+  const napping = async function* () {
+    yield await setTimeout(1, "item");
+    await setTimeout(1);
+  };
+  const naps = tool("naps", napping, options);
+  const patient = async () => {
+    await Promise.all([nap(1), nap(50)]);
+    for await (const item of naps()) await setTimeout(1, item);
+    await setTimeout(1);
+    await nap(2);
+  };
+  notEqual((await tool("patient", patient, options).answer()).id, null);
 });

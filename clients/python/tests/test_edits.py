@@ -169,11 +169,6 @@ LOCAL = [
 ]
 WARNED = [
     ("A", "import operator\nA = list[Annotated[int, operator.itemgetter(1)]]" + USE),
-    (
-        "the inputs of the tools in its processes",
-        "from multiprocessing import Process\nb = tool(lambda call: 1)\ndef A(): Process(target=b)"
-        + USE,
-    ),
     ("B", "B = {}\nclass A:\n def b(self): return B\n@tool(pure=True)\ndef f() -> A: return A()"),
     ("B", "B = []\n@dataclass\nclass A: a: list = field(default_factory=lambda: B)" + USE),
     ("B", "B = {}\nb = lambda: B\nc = lambda: b()\nA = (tool(b), lambda: (lambda: c)())" + USE),

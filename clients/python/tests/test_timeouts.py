@@ -186,3 +186,58 @@ def test_a_call_in_a_process_is_nested_or_leaves_its_caller_uncached():
     for text in ["old", "newer"]:
         Path("file").write_text(text)
         assert python(IN_PROCESSES) == f"{text} True {text} False file True "
+
+
+def test_a_task_that_nobody_waits_for_does_not_count():
+    may_end = threading.Event()
+
+    @tool(observed=True, version=1, key=None)
+    def logs():
+        pool.submit(may_end.wait)
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        try:
+            assert logs.answer().id
+        finally:
+            may_end.set()
+
+
+def test_a_daemon_thread_may_serve_others():
+    Path("other").mkdir()
+    Path("file").write_text("here")
+    texts = []
+
+    @tool(observed=True, version=1, key=None, dir="other")
+    def starts_worker():
+        worker = threading.Thread(target=lambda: texts.append(read_shared()), daemon=True)
+        worker.start()
+        worker.join()
+
+    with pytest.warns(match="a daemon thread"):
+        assert (starts_worker.answer().id, texts) == (None, ["here"])
+
+
+WAITS_FOR_PROCESS = """
+import concurrent.futures as futures, multiprocessing, os, time
+
+def slow(path):
+    while not os.path.exists(path): time.sleep(0.01)
+
+@evalmesh.tool(observed=True, version=1)
+def outer(is_executor, only_polls):
+    path = f"{is_executor}{only_polls}"
+    with futures.ProcessPoolExecutor(1) if is_executor else multiprocessing.Pool(1) as pool:
+        task = pool.submit(slow, path) if is_executor else pool.apply_async(slow, [path])
+        futures.wait([task], 0.01) if is_executor else task.wait(0.01)
+        open(path, "w").close()
+        if only_polls: task.result() if is_executor else task.get()
+        # A pool can hang if it kills a worker that is sending its result.
+        if not is_executor: pool.close(), pool.join()
+
+if __name__ == "__main__":
+    print([bool(outer.answer(a, b).id) for a in (0, 1) for b in (0, 1)])
+"""
+
+
+def test_a_timeout_for_a_process_counts_unless_its_result_is_taken():
+    assert python(WAITS_FOR_PROCESS) == "[False, True, False, True]\n"

@@ -6,19 +6,18 @@ as before.
 
 import contextlib
 import contextvars
-import dataclasses
 import functools
-import importlib
 import sys
 import threading
 import weakref
-from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
 from typing import Any
 
 from . import _http, _runs
 from ._errors import Error, warn_once
 from ._pending import Pending
+from ._wrapping import Methods, Wrapping
 
 # The packages whose timers end a wait. Those of others refill a rate limiter, for example.
 _WITH_TIMEOUTS = {"asyncio", "_asyncio", "anyio", "async_timeout"}
@@ -26,39 +25,39 @@ _WITH_TIMEOUTS = {"asyncio", "_asyncio", "anyio", "async_timeout"}
 _END_OF_SLEEP = "_set_result_unless_cancelled"
 # The pools whose threads a run may have started.
 _shared_pools: "weakref.WeakSet[Any]" = weakref.WeakSet()
-_wrapped: set[tuple[str, str]] = set()
+# The name and claim of the run in another process for which this one works. A task has it in the
+# variable, and a whole process in this attribute.
+_Employer = tuple[str, tuple[_http.Address, str]]
+_employer: _Employer | None = None
+_EMPLOYER = "_evalmesh_employer"
 
 
-def install() -> None:
-    """Must be called before a tool's function runs."""
-    if ("multiprocessing.pool", "Pool") not in _wrapped:
-        # The function would import them too late, as it makes its pool. At exit, that fails.
-        with contextlib.suppress(ImportError, RuntimeError):
-            importlib.import_module("concurrent.futures.process")
-            importlib.import_module("multiprocessing.pool")
-    _wrap_loaded()
-
-
-def _wrap_loaded() -> None:
-    with _runs.lock:
-        for module, name in _METHODS.keys() - _wrapped:
-            if kind := getattr(sys.modules.get(module), name, None):
-                _wrapped.add((module, name))
-                for method, around in _METHODS[module, name].items():
-                    setattr(kind, method, _wrapper(getattr(kind, method), around))
-
-
-def _wrapper(method: Any, around: Any) -> Any:
-    @functools.wraps(method)
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return around(method, *args, **kwargs)
-
-    return wrapper
+def check_nesting(tool: str, stack: list[Any]) -> None:
+    """Leaves the runs uncached that may have made a call, but are not on its stack."""
+    if (run := _runs.occupant()) and run not in stack:
+        run.pending.doubt = (
+            f"it calls `{tool}` in another context, as of an `asyncio.Runner`; pass that "
+            "`context=contextvars.copy_context()`"
+        )
+    if (run := _runs.possible_caller()) and run not in stack:
+        run.pending.doubt = f"a daemon thread that it has started calls `{tool}`; use `call.ask`"
+    employer = _current_employer()
+    if employer and all(run.claim != employer[1] for run in stack):
+        name, (address, claim) = employer
+        # The run may have ended. One that has lost its claim is not recorded either.
+        with contextlib.suppress(Error):
+            read = _http.post(address, f"/v1/claims/{claim}/read", '{"kind":"volatile"}', True)
+            _http.finish(_http.finish(read).json())
+            warn_once(
+                f"the result of `{name}` is not cached, because it calls `{tool}` in a process "
+                "that it has not forked; use threads, or put what is costly into a tool of its own"
+            )
 
 
 def _start_thread(start: Any, thread: threading.Thread) -> None:
-    if (run := _runs.caller()) and thread.ident is None:
-        starter, work = weakref.ref(run), thread.run
+    if (run := _runs.possible_caller()) and thread.ident is None:
+        starter = _runs.Starter(weakref.ref(run), thread.daemon or not _runs.caller())
+        work = thread.run
 
         def run_nested() -> None:
             # The thread and this function refer to each other.
@@ -72,13 +71,14 @@ def _start_thread(start: Any, thread: threading.Thread) -> None:
 
 def _for_thread(pool: Any, task: Callable[..., Any]) -> Callable[..., Any]:
     """The thread of a pool works for whoever has submitted its task."""
-    if run := _runs.caller():
+    if _runs.possible_caller():
         _shared_pools.add(pool)
     elif pool not in _shared_pools:
         return task
+    run, starter = _runs.caller(), _runs.starter.get()
 
     def nested(*args: Any, **kwargs: Any) -> Any:
-        _runs.starter.set(None)
+        _runs.starter.set(starter)
         with _runs.occupying(run):
             return task(*args, **kwargs)
 
@@ -89,71 +89,85 @@ def _submit_to_thread(submit: Any, pool: Any, task: Any, /, *args: Any, **kwargs
     # This subclass sends its tasks to other interpreters.
     if type(pool).__name__ == "InterpreterPoolExecutor":
         return _submit_to_process(submit, pool, task, *args, **kwargs)
-    future = submit(pool, _for_thread(pool, task), *args, **kwargs)
-    if run := _runs.caller():
-        tasks = _watch(future, run).tasks
-        tasks.add(future)
-        future.add_done_callback(lambda it: None if it.cancelled() else tasks.discard(it))
-    return future
+    return _watched(submit(pool, _for_thread(pool, task), *args, **kwargs))
 
 
 def _submit_to_process(submit: Any, pool: Any, /, *args: Any, **kwargs: Any) -> Any:
-    if not args or not (run := _runs.caller()):
-        return submit(pool, *args, **kwargs)
-    future = submit(pool, _for_process(args[0]), *args[1:], **kwargs)
-    _watch(future, run)
-    return future
+    if args:
+        args = (_for_process(args[0]), *args[1:])
+    return _watched(submit(pool, *args, **kwargs))
 
 
 def _give_to_pool(give: Any, pool: Any, func: Any, *args: Any, **kwargs: Any) -> Any:
     has_threads = isinstance(pool, sys.modules["multiprocessing.pool"].ThreadPool)
     task = _for_thread(pool, func) if has_threads else _for_process(func)
+    for name in ("callback", "error_callback"):
+        if kwargs.get(name):
+            kwargs[name] = _for_thread(pool, kwargs[name])
     return give(pool, task, *args, **kwargs)
 
 
+def _give_lazily(
+    give: Any, pool: Any, func: Any, iterable: Iterable[Any], *args: Any, **kwargs: Any
+) -> Any:
+    """A thread of the pool takes the items, which may call tools."""
+    advance, end = _for_thread(pool, next), object()
+
+    def items() -> Iterator[Any]:
+        iterator = iter(iterable)
+        while (item := advance(iterator, end)) is not end:
+            yield item
+
+    return _give_to_pool(give, pool, func, items(), *args, **kwargs)
+
+
+def _current_employer() -> _Employer | None:
+    module = sys.modules.get("multiprocessing.process")
+    process = module.current_process() if module and hasattr(module, "_current_process") else None
+    return _employer or getattr(process, _EMPLOYER, None)
+
+
+def _next_employer() -> _Employer | None:
+    """That of the work that is given to another process now."""
+    if not (run := _runs.possible_caller()):
+        return _current_employer()
+    run.pending.has_used_processes = True
+    return (run.tool.name, run.claim) if run.claim and run.is_memoised else None
+
+
+def _start_process(start: Any, process: Any) -> None:
+    if employer := _next_employer():
+        setattr(process, _EMPLOYER, employer)
+    start(process)
+
+
 def _for_process(task: Callable[..., Any]) -> Callable[..., Any]:
-    if not (run := _runs.caller()) or not run.is_memoised:
-        return task
-    name, claim = run.for_process()
-    return _Remote(task, name, claim) if claim else task
+    employer = _next_employer()
+    return functools.partial(_work_for, employer, task) if employer else task
 
 
-@dataclasses.dataclass
-class _Remote:
-    """A task for another process. Only a worker that its run has forked can make nested calls."""
-
-    task: Callable[..., Any]
-    name: str
-    claim: tuple[_http.Address, str]
-
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        run = _runs.caller()
-        if run and run.for_process()[1] == self.claim:
-            return self.task(*args, **kwargs)
-        before = _runs.last_call()
-        try:
-            with _runs.occupying(None):
-                return self.task(*args, **kwargs)
-        finally:
-            if _runs.last_call() != before:
-                self._leave_uncached()
-
-    def _leave_uncached(self) -> None:
-        address, claim = self.claim
-        # A run that has lost its claim is not recorded either.
-        with contextlib.suppress(Error):
-            read = _http.post(address, f"/v1/claims/{claim}/read", '{"kind":"volatile"}', True)
-            _http.finish(_http.finish(read).json())
-        warn_once(
-            f"the result of `{self.name}` is not cached, because it calls tools in a process that "
-            "it has not forked; use threads, or put what is costly into a tool of its own"
-        )
+def _work_for(employer: _Employer, task: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Runs a task in a worker. Only one that its run has forked can make nested calls."""
+    global _employer
+    _employer, run = employer, _runs.caller()
+    try:
+        with _runs.occupying(run if run and run.claim == employer[1] else None):
+            return task(*args, **kwargs)
+    finally:
+        _employer = None
 
 
-def _watch(future: Any, run: _runs.Run) -> Pending:
-    if type(future) is Future:
-        vars(future)["pending"], future.__class__ = run.pending, _Task
-    return run.pending
+def _watched(future: Any) -> Any:
+    if run := _runs.caller():
+        vars(future)["pending"], future.__class__ = run.pending, _task_class(future.__class__)
+        run.pending.add_task(future)
+    return future
+
+
+@functools.cache
+def _task_class(kind: type) -> type:
+    """joblib has futures of its own."""
+    return kind if issubclass(kind, _Task) else type(kind.__name__, (_Task, kind), {})
 
 
 class _Task(Future[Any]):
@@ -161,8 +175,13 @@ class _Task(Future[Any]):
 
     pending: Pending
 
+    def done(self) -> bool:
+        if not (is_done := super().done()):
+            self.pending.polled.add(self)
+        return is_done
+
     def cancel(self) -> bool:
-        if self.running():
+        if not self.done():
             self.pending.begin_wait(self)
         return super().cancel()
 
@@ -183,7 +202,7 @@ class _Task(Future[Any]):
 
 
 def _note_timeout() -> None:
-    if run := _runs.running():
+    if run := _runs.caller():
         run.pending.note_timeout()
 
 
@@ -198,6 +217,15 @@ def _wait_for_condition(wait: Any, condition: Any, timeout: float | None = None)
     return wait(condition, timeout) if timeout == 0 else _wait(wait, condition, timeout)
 
 
+def _wait_for_result(wait: Any, result: Any, timeout: float | None = None) -> None:
+    """As `_Task.exception`, for the pools of `multiprocessing`."""
+    if run := _runs.caller():
+        run.pending.begin_wait(result)
+    contextvars.Context().run(wait, result, timeout)
+    if run and result.ready():
+        run.pending.end_wait(result)
+
+
 def _join(join: Any, thread: threading.Thread, timeout: float | None = None) -> None:
     join(thread, timeout)
     if timeout is not None and thread.is_alive():
@@ -205,7 +233,7 @@ def _join(join: Any, thread: threading.Thread, timeout: float | None = None) -> 
 
 
 def _set_timer(set_timer: Any, loop: Any, /, *args: Any, **kwargs: Any) -> Any:
-    if len(args) < 2 or not _runs.running() or not _is_timeout(callback := args[1]):
+    if len(args) < 2 or not _runs.caller() or not _is_timeout(callback := args[1]):
         return set_timer(loop, *args, **kwargs)
 
     def expire(*arguments: Any) -> None:
@@ -221,27 +249,24 @@ def _is_timeout(callback: Any) -> bool:
     return package in _WITH_TIMEOUTS and getattr(callback, "__name__", "") != _END_OF_SLEEP
 
 
-_OF_POOLS = (
-    "apply_async",
-    "imap",
-    "imap_unordered",
-    "map",
-    "map_async",
-    "starmap",
-    "starmap_async",
-)
-# By module and class. Each function gets the original method before its arguments.
-_METHODS: dict[tuple[str, str], dict[str, Any]] = {
+_METHODS: Methods = {
     ("threading", "Thread"): {"start": _start_thread, "join": _join},
     ("threading", "Condition"): {"wait": _wait_for_condition},
     ("threading", "Event"): {"wait": _wait},
-    (ThreadPoolExecutor.__module__, "ThreadPoolExecutor"): {"submit": _submit_to_thread},
+    ("concurrent.futures.thread", "ThreadPoolExecutor"): {"submit": _submit_to_thread},
     ("concurrent.futures.process", "ProcessPoolExecutor"): {"submit": _submit_to_process},
     ("joblib.externals.loky", "ProcessPoolExecutor"): {"submit": _submit_to_process},
-    ("multiprocessing.pool", "Pool"): dict.fromkeys(_OF_POOLS, _give_to_pool),
+    ("multiprocessing.pool", "Pool"): {
+        **dict.fromkeys(
+            ("apply_async", "map", "map_async", "starmap", "starmap_async"), _give_to_pool
+        ),
+        **dict.fromkeys(("imap", "imap_unordered"), _give_lazily),
+    },
+    ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result},
+    ("multiprocessing.process", "BaseProcess"): {"start": _start_process},
     ("asyncio", "BaseEventLoop"): {"call_at": _set_timer},
     ("uvloop", "Loop"): {"call_later": _set_timer},
 }
 
 # At once, because a program may bind `pool.submit` before its first call.
-_wrap_loaded()
+Wrapping(_METHODS).install()

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 from . import (
     _abandoned,
-    _concurrency,
     _former,
     _http,
     _inputs,
@@ -91,7 +90,7 @@ class Exchange:
             self._inherited = _nested.inherited(self.request, parent.request | parent._inherited)
         if "dir" not in self.request:
             self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
-        self.began, self._variant = _runs.begin_call(), tool.variant
+        self.began, self._variant = _runs.next_number(), tool.variant
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
             self._parent._has_children = True
@@ -367,7 +366,6 @@ class Exchange:
             self._give_up(TypeError(_CHANGED))
             self._args, self._kwargs = self._snapshot or (self._args, self._kwargs)
         _models.announce(self)
-        _concurrency.install()
         args, index = self._args, self.tool.call_index
         if index is not None:
             call = Call(self._track, self._context)
@@ -425,10 +423,9 @@ class Exchange:
         """The function has used something that cannot be tracked."""
         self._track({"kind": "volatile"})
 
-    def for_process(self) -> tuple[str, tuple[_http.Address, str] | None]:
-        """Its name and claim, for a task that it gives to another process."""
-        self.pending.has_used_processes = True
-        return self.tool.name, self._claim
+    @property
+    def claim(self) -> tuple[_http.Address, str] | None:
+        return self._claim
 
     def accepted(self) -> str | None:
         """Its own `accept`, or else that of its caller."""
@@ -509,7 +506,7 @@ class Exchange:
 
     async def _check_pending(self) -> None:
         has_open_calls = bool(self.pending.calls)
-        why = self.pending.why_not_cached(self._has_children)
+        why = self.pending.why_not_cached()
         if not self.is_memoised or not (why or has_open_calls):
             return
         # A call that has failed or was cancelled is a reason that the tool knows itself.

@@ -213,8 +213,6 @@ class Identity:
             if helper.has_inputs:
                 # Only the call that fills the cache gets the inputs of that tool.
                 unfollowed.append(f"the cache of {helper_name}")
-        if walk.has_inputs and "Process" in walk.mentioned:
-            unfollowed.append("the inputs of the tools in its processes")
         if walk.runs_programs and walk.mentioned & _kinds.PROCESSES:
             unfollowed.append("the files of the programs that its processes run")
         local, unknown = "", list(walk.unknown)

@@ -12,31 +12,40 @@ class Pending:
     def __init__(self) -> None:
         self.calls: set[object] = set()
         """The nested calls whose results the function has not been given."""
-        self.tasks: set[Future[Any]] = set()
-        """Its tasks in thread pools, which may not have reached their calls yet."""
+        self._tasks: dict[Future[Any], int] = {}
+        """Its tasks in pools that have not ended, each with the thread that has submitted it."""
+        self.polled: set[Future[Any]] = set()
+        """Those that it has asked whether they are done. Others may only log, for example."""
         self.has_used_processes = False
         """Whether it has given work to other processes, whose calls only the node knows."""
         self.doubt: str | None = None
         """Another reason not to cache the result."""
         # Only the thread that has waited can end a wait. A callback may look at the outcome too.
-        self._waits: set[tuple[Future[Any], int]] = set()
+        self._waits: set[tuple[object, int]] = set()
         self._has_timed_out = False
 
-    def begin_wait(self, task: Future[Any]) -> None:
+    def add_task(self, task: Future[Any]) -> None:
+        self._tasks[task] = threading.get_ident()
+        task.add_done_callback(self._tasks.pop)
+
+    def begin_wait(self, task: object) -> None:
         self._waits.add((task, threading.get_ident()))
 
-    def end_wait(self, task: Future[Any]) -> None:
+    def end_wait(self, task: object) -> None:
         self._waits.discard((task, threading.get_ident()))
 
     def note_timeout(self) -> None:
-        """Some wait has run out. It may have been for any of the open calls."""
-        if self.calls or self.tasks:
+        """Some wait has run out. It may have been for any call, or for any task of this thread."""
+        if self.calls:
             self._has_timed_out = True
+        for task, thread in self._tasks.copy().items():
+            if thread == threading.get_ident():
+                self.begin_wait(task)
 
-    def why_not_cached(self, has_calls: bool) -> str | None:
-        """Asked when the function has returned. `has_calls` says if it has made nested ones."""
-        if self._waits or any(task.cancelled() or not task.done() for task in self.tasks.copy()):
-            return "a task that it gave to a pool has not ended in time; wait for the task"
-        if self._has_timed_out and has_calls:
+    def why_not_cached(self) -> str | None:
+        """Asked when the function has returned."""
+        if self._waits or not all(map(Future.done, self.polled.copy())):
+            return "a task that it gave to a pool has not ended in time; wait for its result"
+        if self._has_timed_out:
             return "one of its timeouts expired during a nested call"
         return self.doubt

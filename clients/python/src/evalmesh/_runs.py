@@ -12,9 +12,8 @@ import os
 import threading
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
-from ._http import Address
 from ._pending import Pending
 
 
@@ -31,17 +30,23 @@ class Run(Protocol):
 
     def note_module(self, path: str) -> None: ...
 
-    def for_process(self) -> tuple[str, tuple[Address, str] | None]: ...
+
+class Starter(NamedTuple):
+    """The run that has started a thread."""
+
+    run: "weakref.ref[Run]"
+    """Weak, since the thread may long outlive it."""
+    is_shared: bool
+    """Whether the thread is a daemon. Such a one is often started on first use, and serves all."""
 
 
 # The innermost call whose function is running.
 current: contextvars.ContextVar[Any] = contextvars.ContextVar("call", default=None)
-# The run that has started this thread, by a weak reference since the thread may long outlive it.
 # An event loop or a library's worker runs the jobs of others in their contexts, which lack this.
-starter: contextvars.ContextVar[Any] = contextvars.ContextVar("starter", default=None)
+starter: contextvars.ContextVar[Starter | None] = contextvars.ContextVar("starter", default=None)
 _started: "weakref.WeakSet[Run]" = weakref.WeakSet()
 _numbers = itertools.count()
-_last_fork = _last_call = -1
+_last_fork = -1
 _thread = threading.local()
 # Reentrant, because a finalizer may define a tool.
 lock = threading.RLock()
@@ -79,20 +84,17 @@ def running() -> Run | None:
 def caller() -> Any:
     """The run in which a call would be nested. A task or thread may outlive that."""
     run = current.get()
-    if run is None and (reference := starter.get()):
-        run = reference()
+    if run is None and (started := starter.get()) and not started.is_shared:
+        run = started.run()
     return run if run and not run.is_closed else None
 
 
-def begin_call() -> int:
-    """Returns its number."""
-    global _last_call
-    _last_call = number = next_number()
-    return number
-
-
-def last_call() -> int:
-    return _last_call
+def possible_caller() -> Any:
+    """As `caller`, but also the run that has started a shared thread."""
+    run = current.get()
+    if run is None and (started := starter.get()):
+        run = started.run()
+    return run if run and not run.is_closed else None
 
 
 def possibly_running() -> list[Run]:

@@ -9,7 +9,7 @@ import types
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
-from . import _runs
+from . import _concurrency, _runs
 from ._bindings import TOOL
 from ._call import Call
 from ._definition import NO_KEY, Answer, Definition, Options
@@ -259,12 +259,7 @@ def _noting_cancellation(exchange: Exchange) -> Generator[None, None, None]:
 
 def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool) -> Exchange:
     exchange = Exchange(tool, args, kwargs, blocking)
-    occupant = _runs.occupant()
-    if occupant and not occupant.is_closed and occupant not in exchange.stack():
-        occupant.pending.doubt = (
-            f"it calls `{tool.name}` in another context, as of an `asyncio.Runner`; pass that "
-            "`context=contextvars.copy_context()`"
-        )
+    _concurrency.check_nesting(tool.name, exchange.stack())
     return exchange
 
 
