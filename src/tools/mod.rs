@@ -486,6 +486,9 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// Retracts the answers for these arguments and the current files, so that the next call runs
     /// the tool. Returns whether there was one.
     pub async fn forget(&self, arguments: &A) -> Result<bool, EvalError> {
+        const NOT_NESTED: &str = "is forgotten by a running tool, whose directory and tape do not \
+            apply to that; give it its own, or ask it for another `sample`";
+        self.warn_in_a_run(NOT_NESTED);
         self.forget_encoded(Encoded::new(arguments)?).await
     }
 

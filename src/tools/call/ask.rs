@@ -51,10 +51,14 @@ impl<A, T, E> Tool<A, T, E> {
     pub(in crate::tools) fn warn_if_in_a_run(&self) {
         const UNTRACKED: &str = "is called directly by a running tool, whose cached answer will \
             not follow it; use `call.ask`";
+        self.warn_in_a_run(UNTRACKED);
+    }
+
+    pub(in crate::tools) fn warn_in_a_run(&self, warning: &'static str) {
         if Running::current().is_under_way()
             && let Ok(identity) = &self.identity
         {
-            identity.warn_once(UNTRACKED);
+            identity.warn_once(warning);
         }
     }
 

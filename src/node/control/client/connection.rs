@@ -22,6 +22,7 @@ use super::error::{ClientError, broken};
 use crate::node::control::endpoint::Stream;
 use crate::node::control::protocol::{self, CallError, DATA_WINDOW, ToClient, ToNode};
 use crate::node::control::write_frames;
+use crate::request::AnswerFrom;
 
 /// What all calls of a client share.
 pub(super) struct Connection {
@@ -79,7 +80,7 @@ impl Connection {
     ) -> Result<RunningCall, ClientError> {
         let connection = Arc::clone(self);
         let mut claim_permit = None;
-        if matches!(first_message, ToNode::EvalBy(_) | ToNode::EvalOnTerms(..)) {
+        if may_become_claim(first_message) {
             let permit = Arc::clone(&connection.claim_permits).acquire_owned().await;
             claim_permit = Some(permit.map_err(|_| connection.closed())?);
         }
@@ -124,6 +125,15 @@ impl Connection {
             }
         }
         Ok(())
+    }
+}
+
+/// The holder of a claim makes lookups, which must not wait for a claim to end.
+fn may_become_claim(message: &ToNode) -> bool {
+    match message {
+        ToNode::EvalBy(_) => true,
+        ToNode::EvalOnTerms(request, _) => request.options.answer_from != AnswerFrom::HeldOnly,
+        _ => false,
     }
 }
 
