@@ -151,8 +151,7 @@ export class Exchange {
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);
     this.setAwaited(false);
-    const wasHeld = ["memory", "disk"].includes(this.answer?.origin ?? "");
-    if (this.#parent && !wasHeld) this.#parent.timing.hasSlowCall = true;
+    this.#parent?.timing.noteCall(this.answer?.origin, performance.now() - this.#started);
     if (this.#parent && this.#made) this.#parent.#calls.push(this.#made);
     // A variant keeps the run that has defined it, perhaps for long.
     if (this.#calls.splice(0).length > 0) this.#isVolatile = true;
@@ -344,6 +343,9 @@ export class Exchange {
   }
 
   async forget(): Promise<boolean> {
+    if (this.#parent?.isMemoised) {
+      warnOnce(`a tool that forgets an answer of \`${this.#tool.name}\` is not cached`);
+    }
     this.#parent = undefined;
     const hasForgotten = await this.#forget();
     this.#former = this.question.former();

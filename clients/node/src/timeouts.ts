@@ -15,8 +15,8 @@ import { current, running } from "./variants.js";
 
 /** What timers have done to a run while it was waiting for a nested call or a read. */
 export class Timing {
-  /** Whether one of its calls was not in the cache of its own node. */
-  hasSlowCall = false;
+  /** Whether one of its calls was no quick hit on its own node. */
+  #hasSlowCall = false;
   /** It may only have slept. */
   wasWoken = false;
   /** A timer has decided a race, or has led to a rejection. */
@@ -32,6 +32,11 @@ export class Timing {
     this.#waits.delete(awaited);
   }
 
+  noteCall(origin: string | undefined, millis: number): void {
+    const wasHeld = origin === "memory" || origin === "disk";
+    if (!wasHeld || millis > MAX_HIT_MILLIS) this.#hasSlowCall = true;
+  }
+
   /** Whether it was waiting before the present timer fired. */
   wasWaiting(): boolean {
     const [oldest = turns] = this.#waits.values();
@@ -40,12 +45,13 @@ export class Timing {
 
   /** A tool that only sleeps is cached by its next run, which has hits. A tape may have no next. */
   mayHaveTimedOut(isTaped: boolean): boolean {
-    return this.hasTimedOut || (this.wasWoken && this.hasSlowCall && !isTaped);
+    return this.hasTimedOut || (this.wasWoken && this.#hasSlowCall && !isTaped);
   }
 }
 
 const BRIEFLY = { depth: 0, colors: false, customInspect: false, maxStringLength: 0 };
-const DEFERRING = new Set(["Immediate", "Microtask", "TickObject"]);
+/** A hit that takes longer has waited, as for the run of another caller. */
+const MAX_HIT_MILLIS = 100;
 
 /** The callbacks to which timers have left their work. */
 const deferred = new WeakSet();
@@ -62,7 +68,7 @@ export function watchTimers(): () => void {
     wrapRaces();
     try {
       const stopSettled = v8.promiseHooks.onSettled(onSettled) as () => void;
-      const hook = createHook({ init: onInit }).enable();
+      const hook = createHook({ init: onInit, before: beforeCallback }).enable();
       stopHook = () => {
         stopSettled();
         hook.disable();
@@ -94,17 +100,19 @@ function isInTimer(): boolean {
 }
 
 function onInit(_id: number, type: string, _trigger: number, resource: object): void {
-  if (DEFERRING.has(type) && isInTimer()) deferred.add(resource);
+  if (type === "Immediate" && isTurnOfTimer) deferred.add(resource);
+}
+
+function beforeCallback(): void {
+  if (isTurnOfTimer || !isInTimer()) return;
+  isTurnOfTimer = true;
+  turns += 1;
+  // A tick that a microtask adds comes after all microtasks.
+  queueMicrotask(() => process.nextTick(() => (isTurnOfTimer = false)));
 }
 
 function onSettled(promise: Promise<unknown>): void {
-  if (!isTurnOfTimer) {
-    if (!isInTimer()) return;
-    isTurnOfTimer = true;
-    turns += 1;
-    // A tick that a microtask adds comes after all microtasks.
-    queueMicrotask(() => process.nextTick(() => (isTurnOfTimer = false)));
-  }
+  if (!isTurnOfTimer) return;
   const timing = running()?.timing;
   if (!timing?.wasWaiting()) return;
   timing.wasWoken = true;

@@ -227,7 +227,11 @@ test("a timeout is not cached, although its call ends before the tool", async ()
     const tape = key === "sleep" ? {} : { tape: `${key}.jsonl` };
     const outer = tool(key, waiting, { observed: true, version: 1, key, ...tape });
     equal((await outer.answer()).id, null, key);
-    if (key === "sleep") notEqual((await outer.answer()).id, null);
+    if (key !== "sleep") continue;
+    // On a busy machine, a hit may be slow too.
+    let id = null;
+    for (let runs = 0; runs < 100 && !id; runs++) ({ id } = await outer.answer());
+    notEqual(id, null);
   }
   match(String(await warnings()), /a timer woke it/);
 });

@@ -241,3 +241,25 @@ if __name__ == "__main__":
 
 def test_a_timeout_for_a_process_counts_unless_its_result_is_taken():
     assert python(WAITS_FOR_PROCESS) == "[False, True, False, True]\n"
+
+
+TIMES_OUT_IN_WORKER = """
+import concurrent.futures as futures, multiprocessing, threading
+
+def impatient():
+    may_end = threading.Event()
+    with futures.ThreadPoolExecutor() as pool:
+        futures.wait([pool.submit(may_end.wait)], 0.01)
+        may_end.set()
+
+@evalmesh.tool(observed=True, version=1)
+def outer():
+    with futures.ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        pool.submit(impatient).result()
+
+print(outer.answer().id)
+"""
+
+
+def test_a_timeout_in_a_forked_worker_counts():
+    assert python(TIMES_OUT_IN_WORKER) == "None\n"

@@ -43,15 +43,20 @@ def check_nesting(tool: str, stack: list[Any]) -> None:
         run.pending.doubt = f"a daemon thread that it has started calls `{tool}`; use `call.ask`"
     employer = _current_employer()
     if employer and all(run.claim != employer[1] for run in stack):
-        name, (address, claim) = employer
-        # The run may have ended. One that has lost its claim is not recorded either.
-        with contextlib.suppress(Error):
-            read = _http.post(address, f"/v1/claims/{claim}/read", '{"kind":"volatile"}', True)
-            _http.finish(_http.finish(read).json())
-            warn_once(
-                f"the result of `{name}` is not cached, because it calls `{tool}` in a process "
-                "that it has not forked; use threads, or put what is costly into a tool of its own"
-            )
+        _leave_uncached(
+            employer,
+            f"it calls `{tool}` in a process that it has not forked; use threads, or put what is "
+            "costly into a tool of its own",
+        )
+
+
+def _leave_uncached(employer: _Employer, why: str) -> None:
+    name, (address, claim) = employer
+    # The run may have ended. One that has lost its claim is not recorded either.
+    with contextlib.suppress(Error):
+        read = _http.post(address, f"/v1/claims/{claim}/read", '{"kind":"volatile"}', True)
+        _http.finish(_http.finish(read).json())
+        warn_once(f"the result of `{name}` is not cached, because {why}")
 
 
 def _start_thread(start: Any, thread: threading.Thread) -> None:
@@ -150,11 +155,18 @@ def _work_for(employer: _Employer, task: Any, /, *args: Any, **kwargs: Any) -> A
     """Runs a task in a worker. Only one that its run has forked can make nested calls."""
     global _employer
     _employer, run = employer, _runs.caller()
+    if run and run.claim == employer[1]:
+        # The worker has a copy of the run, so it reports for itself.
+        run.pending = Pending()
+    else:
+        run = None
     try:
-        with _runs.occupying(run if run and run.claim == employer[1] else None):
+        with _runs.occupying(run):
             return task(*args, **kwargs)
     finally:
         _employer = None
+        if run and (why := run.pending.why_not_cached()):
+            _leave_uncached(employer, why)
 
 
 def _watched(future: Any) -> Any:

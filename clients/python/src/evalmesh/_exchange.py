@@ -568,6 +568,9 @@ class Exchange:
         return event
 
     async def forget(self) -> bool:
+        if self._parent:
+            self._parent.pending.calls.discard(self)
+            self._parent.pending.doubt = f"it forgets an answer of `{self.tool.name}`"
         self._parent = None
         has_forgotten = await self._forget()
         if former := self._former_request():

@@ -4,6 +4,8 @@ Otherwise the other machines that wait for the result would take the call for lo
 """
 
 import contextlib
+import contextvars
+import functools
 import threading
 from collections.abc import Callable
 
@@ -28,10 +30,11 @@ class Watch:
         self._lock = threading.Lock()
         self._resumed: Connection | None = None
         self._body: Callable[[], Body] | None = body
-        arguments = (connection,)
+        # A thread may inherit the context, where its waits would be timeouts of the outer tool.
+        run = functools.partial(contextvars.Context().run, self._run, connection)
         # Without a thread, the call is made again at its end.
         with contextlib.suppress(RuntimeError):
-            threading.Thread(target=self._run, args=arguments, name="evalmesh", daemon=True).start()
+            threading.Thread(target=run, name="evalmesh", daemon=True).start()
 
     def _run(self, connection: Connection) -> None:
         with contextlib.suppress(Error):
