@@ -263,3 +263,25 @@ print(outer.answer().id)
 
 def test_a_timeout_in_a_forked_worker_counts():
     assert python(TIMES_OUT_IN_WORKER) == "None\n"
+
+
+DROPS_IN_WORKER = """
+import concurrent.futures as futures, multiprocessing
+
+@evalmesh.tool(observed=True, version=1)
+async def inner(): pass
+
+def drops(): inner().close()
+
+@evalmesh.tool(observed=True, version=1)
+def outer():
+    with futures.ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        pool.submit(drops).result()
+
+print(outer.answer().id)
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="it cannot see that a coroutine is made")
+def test_a_call_that_a_forked_worker_drops_counts():
+    assert python(DROPS_IN_WORKER) == "None\n"

@@ -167,6 +167,8 @@ def _work_for(employer: _Employer, task: Any, /, *args: Any, **kwargs: Any) -> A
         _employer = None
         if run and (why := run.pending.why_not_cached()):
             _leave_uncached(employer, why)
+        elif run and run.pending.calls:
+            _leave_uncached(employer, "one of its workers has dropped a nested call")
 
 
 def _watched(future: Any) -> Any:
