@@ -27,9 +27,9 @@ _END_OF_SLEEP = "_set_result_unless_cancelled"
 _shared_pools: "weakref.WeakSet[Any]" = weakref.WeakSet()
 # The name and claim of the run in another process for which this one works. A task has it in the
 # variable, and a whole process in this attribute.
-_Employer = tuple[str, tuple[_http.Address, str]]
-_employer: _Employer | None = None
-_EMPLOYER = "_evalmesh_employer"
+_RemoteRun = tuple[str, tuple[_http.Address, str]]
+_remote_run: _RemoteRun | None = None
+_REMOTE_RUN = "_evalmesh_remote_run"
 
 
 def check_nesting(tool: str, stack: list[Any]) -> None:
@@ -41,17 +41,17 @@ def check_nesting(tool: str, stack: list[Any]) -> None:
         )
     if (run := _runs.possible_caller()) and run not in stack:
         run.pending.doubt = f"a daemon thread that it has started calls `{tool}`; use `call.ask`"
-    employer = _current_employer()
-    if employer and all(run.claim != employer[1] for run in stack):
+    remote_run = _current_remote_run()
+    if remote_run and all(run.claim != remote_run[1] for run in stack):
         _leave_uncached(
-            employer,
+            remote_run,
             f"it calls `{tool}` in a process that it has not forked; use threads, or put what is "
             "costly into a tool of its own",
         )
 
 
-def _leave_uncached(employer: _Employer, why: str) -> None:
-    name, (address, claim) = employer
+def _leave_uncached(remote_run: _RemoteRun, why: str) -> None:
+    name, (address, claim) = remote_run
     # The run may have ended. One that has lost its claim is not recorded either.
     with contextlib.suppress(Error):
         read = _http.post(address, f"/v1/claims/{claim}/read", '{"kind":"volatile"}', True)
@@ -126,36 +126,36 @@ def _give_lazily(
     return _give_to_pool(give, pool, func, items(), *args, **kwargs)
 
 
-def _current_employer() -> _Employer | None:
+def _current_remote_run() -> _RemoteRun | None:
     module = sys.modules.get("multiprocessing.process")
     process = module.current_process() if module and hasattr(module, "_current_process") else None
-    return _employer or getattr(process, _EMPLOYER, None)
+    return _remote_run or getattr(process, _REMOTE_RUN, None)
 
 
-def _next_employer() -> _Employer | None:
+def _next_remote_run() -> _RemoteRun | None:
     """That of the work that is given to another process now."""
     if not (run := _runs.possible_caller()):
-        return _current_employer()
+        return _current_remote_run()
     run.pending.has_used_processes = True
     return (run.tool.name, run.claim) if run.claim and run.is_memoised else None
 
 
 def _start_process(start: Any, process: Any) -> None:
-    if employer := _next_employer():
-        setattr(process, _EMPLOYER, employer)
+    if remote_run := _next_remote_run():
+        setattr(process, _REMOTE_RUN, remote_run)
     start(process)
 
 
 def _for_process(task: Callable[..., Any]) -> Callable[..., Any]:
-    employer = _next_employer()
-    return functools.partial(_work_for, employer, task) if employer else task
+    remote_run = _next_remote_run()
+    return functools.partial(_work_for, remote_run, task) if remote_run else task
 
 
-def _work_for(employer: _Employer, task: Any, /, *args: Any, **kwargs: Any) -> Any:
+def _work_for(remote_run: _RemoteRun, task: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Runs a task in a worker. Only one that its run has forked can make nested calls."""
-    global _employer
-    _employer, run = employer, _runs.caller()
-    if run and run.claim == employer[1]:
+    global _remote_run
+    _remote_run, run = remote_run, _runs.caller()
+    if run and run.claim == remote_run[1]:
         # The worker has a copy of the run, so it reports for itself.
         run.pending = Pending()
     else:
@@ -164,11 +164,11 @@ def _work_for(employer: _Employer, task: Any, /, *args: Any, **kwargs: Any) -> A
         with _runs.occupying(run):
             return task(*args, **kwargs)
     finally:
-        _employer = None
+        _remote_run = None
         if run and (why := run.pending.why_not_cached()):
-            _leave_uncached(employer, why)
+            _leave_uncached(remote_run, why)
         elif run and run.pending.calls:
-            _leave_uncached(employer, "one of its workers has dropped a nested call")
+            _leave_uncached(remote_run, "one of its workers has dropped a nested call")
 
 
 def _watched(future: Any) -> Any:

@@ -6,7 +6,6 @@ So each request is redirected as it is sent: to the tape that is in use, or else
 
 import concurrent.futures
 import contextlib
-import functools
 import importlib
 import json
 import os
@@ -18,7 +17,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from . import _models, _node
+from . import _models, _node, _wrapping
 from ._errors import Unavailable
 from ._tapes import MAY_BE_URL, Sessions, Tape
 
@@ -127,8 +126,7 @@ class Door:
     def _patch(self, owner: type, name: str, hook: Callable[..., Any]) -> None:
         """Calls a hook in place of a method. Its first argument is that method."""
         method = getattr(owner, name)
-        wrapper = functools.wraps(method)(lambda *args, **kwargs: hook(method, *args, **kwargs))
-        setattr(owner, name, wrapper)
+        setattr(owner, name, _wrapping.wrap(method, hook))
         self._patches.callback(setattr, owner, name, method)
 
     def _start_process(self, start: Any, *args: Any, **kwargs: Any) -> None:

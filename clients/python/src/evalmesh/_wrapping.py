@@ -43,10 +43,12 @@ class Wrapping:
         for module, name in list(self._missing):
             if kind := getattr(sys.modules.get(module), name, None):
                 for method, around in self._missing.pop((module, name), {}).items():
-                    setattr(kind, method, _wrapper(getattr(kind, method), around))
+                    setattr(kind, method, wrap(getattr(kind, method), around))
 
 
-def _wrapper(method: Any, around: Any) -> Any:
+def wrap(method: Any, around: Any) -> Any:
+    """Calls `around` in place of a method, with that as its first argument."""
+
     @functools.wraps(method)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         return around(method, *args, **kwargs)
