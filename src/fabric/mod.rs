@@ -516,6 +516,11 @@ impl Fabric {
     /// Checks that the maps agree with each other, after every input in builds with debug
     /// assertions.
     fn assert_invariants(&self) {
+        // Each check visits all flights, so thousands of calls at once would take minutes.
+        const MAX_FLIGHTS: usize = 256;
+        if self.flights.len() > MAX_FLIGHTS {
+            return;
+        }
         debug_assert!(self.joinable_flights.iter().all(|((id, _), flight)| {
             self.flights.get(flight).is_some_and(|f| f.question_id == *id)
         }));

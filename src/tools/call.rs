@@ -7,6 +7,7 @@
 
 mod ask;
 pub(super) mod command;
+pub(super) mod direct;
 
 use std::fmt;
 use std::fs;
@@ -38,6 +39,10 @@ pub(super) struct Tracked {
     pub(super) unfinished: usize,
     /// Whether it has used a nested call whose inputs are not among its own.
     pub(super) has_unknown_inputs: bool,
+    /// Whether it has read something through its `Call`. A direct call of another tool is tracked,
+    /// but is no sign that all of its inputs are.
+    has_used_call: bool,
+    has_direct_calls: bool,
     /// The definitions of the tools that it has asked, directly or not.
     pub(super) tools: DefinitionsByName,
     pub(super) used: UsedAnswers,
@@ -50,6 +55,17 @@ impl Tracked {
     pub(super) fn insert(&mut self, dependency: Dependency, fingerprint: Digest) {
         let known = *self.all.entry(dependency).or_insert(fingerprint);
         self.is_volatile |= known != fingerprint;
+    }
+
+    /// Begins a call that is made through the `Call`.
+    fn begin(&mut self) {
+        self.unfinished += 1;
+        self.has_used_call = true;
+    }
+
+    /// Whether a tool that is neither pure nor observed may be recorded.
+    pub(super) fn has_inputs(&self) -> bool {
+        !self.all.is_empty() && (self.has_used_call || !self.has_direct_calls)
     }
 
     /// Ends a call. One that outlives its tool finds the count reset.
@@ -149,6 +165,7 @@ impl Call {
     #[must_use]
     pub fn env(&self, name: &str) -> Option<String> {
         let value = std::env::var(name).ok();
+        self.tracked().has_used_call = true;
         self.track_variable(name, value.as_deref());
         value
     }
@@ -208,7 +225,7 @@ impl Call {
 
     /// Counts a read at once, since a deadline that has passed may drop it before its first poll.
     fn counted<F: Future>(&self, read: F) -> impl Future<Output = F::Output> {
-        self.tracked().unfinished += 1;
+        self.tracked().begin();
         async move {
             let outcome = read.await;
             self.tracked().finish();

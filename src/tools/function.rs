@@ -15,7 +15,6 @@ use tracing::Span;
 
 use super::call::Call;
 use super::encoding::{Encoded, decode};
-use super::variants;
 use crate::error::EvalError;
 use crate::reply::{Reply, Status};
 use crate::simulated::{self, lockstep::Lockstep};
@@ -67,10 +66,9 @@ where
         Box::pin(async move {
             let (done, returned) = tokio::sync::oneshot::channel();
             let (runtime, span) = (Handle::current(), Span::current());
-            let running = variants::Running::current();
             let run = move || {
                 let (_runtime, _span) = (runtime.enter(), span.enter());
-                let result = running.enter(|| function(&call, arguments));
+                let result = call.enter(|| function(&call, arguments));
                 // It holds the node, whose directory the caller may want to open again.
                 drop((call, function));
                 // This fails if the caller gave up.

@@ -53,6 +53,7 @@ pub use self::call::Call;
 pub use self::call::command::Command;
 #[cfg(feature = "sim")]
 pub(crate) use self::call::command::stand_in::{StandIn, StandIns};
+use self::call::direct::Caller;
 #[cfg(feature = "cli")]
 pub(crate) use self::encoding::Any;
 pub(crate) use self::encoding::Encoded;
@@ -471,9 +472,12 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
 
     /// Calls the tool, or returns what it returned earlier for equal arguments and equal files.
     pub async fn call(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
-        self.warn_if_in_a_run();
-        let (reply, origin, question) = self.answer(arguments).await?;
-        decode(&reply, origin, question.map(|question| question.id))
+        let caller = Caller::current();
+        caller.begin();
+        let (reply, origin, question) = caller.answer(self, Encoded::new(arguments)?).await?;
+        let called = decode(&reply, origin, question.map(|question| question.id));
+        caller.receive(&called);
+        called
     }
 
     /// Returns the recorded result without running the tool. On a miss, the error says whether the
@@ -486,10 +490,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// Retracts the answers for these arguments and the current files, so that the next call runs
     /// the tool. Returns whether there was one.
     pub async fn forget(&self, arguments: &A) -> Result<bool, EvalError> {
-        const NOT_NESTED: &str = "is forgotten by a running tool, whose directory and tape do not \
-            apply to that; give it its own, or ask it for another `sample`";
-        self.warn_in_a_run(NOT_NESTED);
-        self.forget_encoded(Encoded::new(arguments)?).await
+        Caller::current().forgetting(self).forget_encoded(Encoded::new(arguments)?).await
     }
 
     pub(crate) async fn forget_encoded(&self, arguments: Encoded) -> Result<bool, EvalError> {

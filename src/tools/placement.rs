@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
+use super::call::direct::Caller;
 use super::encoding::{self, Encoded};
 use super::lookup::Asked;
 use super::question::{Answered, Question};
@@ -101,16 +102,19 @@ where
     where
         I: IntoIterator<Item = A>,
     {
-        self.warn_if_in_a_run();
+        let caller = Caller::current();
+        let reader = caller.clone();
         let tool = Arc::new(self.place(Place::Anywhere));
         let start = move |arguments| {
             let (tool, arguments) = (Arc::clone(&tool), Encoded::new(&arguments));
+            let caller = caller.clone();
+            caller.begin();
             async move {
-                let (reply, origin, question) = tool.answer_encoded(arguments?).await?;
+                let (reply, origin, question) = caller.answer(&tool, arguments?).await?;
                 decode(&reply, origin, question.map(|question| question.id))
             }
         };
-        self.host.in_order(arguments, start, |error| Err(error.into()))
+        reader.receive_all(self.host.in_order(arguments, start, |error| Err(error.into())))
     }
 }
 

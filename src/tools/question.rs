@@ -64,7 +64,7 @@ impl Question {
         request.scope = tool.host.scope_of_questions();
         let id = request.id()?;
         // Naming the enclosing question lets the node detect deadlocks between callers.
-        request.options.parent = tool.callers.check(id, &tool.workspace)?;
+        request.options.parent = tool.callers.check(id, &tool.class, &tool.workspace)?;
         let (fingerprints, tools, lists) = Default::default();
         Ok(Self { id, first: id, request, fingerprints, tools, lists })
     }
@@ -166,10 +166,12 @@ impl CallStack {
     fn check(
         &self,
         first: ContentId,
+        class: &Class,
         workspace: &Workspace,
     ) -> Result<Option<ContentId>, EvalError> {
-        let is_circle =
-            self.calls.iter().any(|(id, at)| *id == first && at.root() == workspace.root());
+        // A tool that runs for each call may do otherwise the next time, as a retry does.
+        let is_circle = class.is_memoised()
+            && self.calls.iter().any(|(id, at)| *id == first && at.root() == workspace.root());
         if self.calls.len() > MAX_TOOL_DEPTH || is_circle {
             return Err(LimitHit::Depth { bound: MAX_TOOL_DEPTH as u64 }.into());
         }

@@ -417,7 +417,7 @@ impl Run {
         let running = began.as_ref().map(Began::running).unwrap_or_default();
         let stack = self.callers.clone().push(&self.question, &self.workspace, self.has_claim);
         let call = Call {
-            running: running.clone(),
+            running,
             workspace: Arc::clone(&self.workspace),
             host: self.host.clone(),
             tracked: Arc::clone(&tracked),
@@ -427,7 +427,7 @@ impl Run {
             known_tools: Arc::clone(&self.question.tools),
         };
         let running =
-            AssertUnwindSafe(running.scope((self.function)(call, self.arguments.clone())));
+            AssertUnwindSafe(call.clone().scope((self.function)(call, self.arguments.clone())));
         let operation = Traced::begin(Operation::Run(self.name()));
         let running = running.catch_unwind().map(|result| {
             drop(began);
@@ -476,7 +476,7 @@ impl Run {
         let is_in_question = tracked.all.iter().all(|(input, it)| known.get(input) == Some(it));
         // For a caller who comes later, the answer of a nested call may have expired or changed.
         let has_asked = !tracked.used.answers.is_empty() || tracked.has_unknown_inputs;
-        let has_read = !tracked.all.is_empty();
+        let has_read = tracked.has_inputs();
         if !is_in_question || has_asked {
             Audience::Nobody
         } else if tracked.is_volatile || !(self.records_without_dependencies || has_read) {
@@ -501,7 +501,7 @@ impl Run {
                 return Err(Uncacheable("the reply is not determined by what the tool read"));
             }
         }
-        if !self.records_without_dependencies && tracked.all.is_empty() {
+        if !self.records_without_dependencies && !tracked.has_inputs() {
             return Err(Uncacheable("the tool read nothing through its call"));
         }
         if reply.stdout.as_ref().and_then(Payload::bytes).is_some_and(|result| is_cbor(result)) {

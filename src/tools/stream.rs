@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use futures::{StreamExt, future, stream};
+use futures::{FutureExt, StreamExt, future, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use super::call::Call;
+use super::call::direct::Caller;
 use super::encoding::{self, Encoded};
 use super::question::Answered;
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
@@ -31,7 +32,6 @@ impl Call {
     }
 }
 
-type Answering = future::BoxFuture<'static, Result<Answered, NoAnswer>>;
 type Returned<T, E> = Result<Called<T>, ToolFailure<E>>;
 
 impl<A, T, E> Tool<A, T, E>
@@ -46,7 +46,7 @@ where
         &self,
         arguments: &A,
     ) -> Events<I, Returned<T, E>> {
-        self.events(Self::answering(arguments), false)
+        self.direct_events(arguments, false)
     }
 
     /// As [`Self::stream`], but a hit gives its items at the pace at which they were emitted.
@@ -54,12 +54,20 @@ where
         &self,
         arguments: &A,
     ) -> Events<I, Returned<T, E>> {
-        self.events(Self::answering(arguments), true)
+        self.direct_events(arguments, true)
     }
 
-    fn answering(arguments: &A) -> impl FnOnce(Self) -> Answering + use<A, T, E> {
-        let arguments = Encoded::new(arguments);
-        |tool| Box::pin(async move { tool.answer_encoded(arguments?).await })
+    fn direct_events<I: DeserializeOwned + Send + 'static>(
+        &self,
+        arguments: &A,
+        is_paced: bool,
+    ) -> Events<I, Returned<T, E>> {
+        let (arguments, caller) = (Encoded::new(arguments), Caller::current());
+        caller.begin_stream();
+        let reader = caller.clone();
+        let answering = |tool| async move { caller.answer(&tool, arguments?).await }.boxed();
+        let Events { events, control } = self.events(answering, is_paced);
+        Events { events: events.inspect(move |event| reader.see(event)).boxed(), control }
     }
 
     /// The events of the call that `answering` makes with the tool that it is given.
@@ -72,7 +80,6 @@ where
         F: Future<Output = Result<Answered, NoAnswer>> + Send + 'static,
         I: DeserializeOwned + Send + 'static,
     {
-        self.warn_if_in_a_run();
         let (watcher, sources) = watch::channel(Source::Nowhere);
         let (host, accept) = (self.host.clone(), self.host.accepted());
         let (source, cancelled) = (sources.clone(), Arc::default());

@@ -75,6 +75,14 @@ pub(super) fn elsewhere(kind: RootKind, name: &str) -> Option<(PathBuf, Dependen
     Elsewhere::parse(kind, name).map(|it| (it.dir, it.dependency))
 }
 
+/// Whether a dependency may have another fingerprint in another workspace.
+pub(super) fn is_of_a_directory(Dependency { kind, name }: &Dependency) -> bool {
+    *kind != RootKind::External
+        || name == WORKSPACE_LOCATION
+        || name.starts_with(COMMAND_INPUTS)
+        || name.starts_with(ELSEWHERE)
+}
+
 /// The variables of the program that runs a tool. It sends only those that lookups need.
 #[derive(Debug)]
 pub(super) struct Variables {
@@ -149,16 +157,8 @@ impl Workspace {
     /// path of that workspace is not UTF-8.
     pub(super) fn adopt(&self, inner: &Self, dependency: &Dependency) -> Option<Dependency> {
         let Dependency { kind, name } = dependency;
-        let is_of_a_directory = match kind {
-            RootKind::External => {
-                name == WORKSPACE_LOCATION
-                    || name.starts_with(COMMAND_INPUTS)
-                    || name.starts_with(ELSEWHERE)
-            }
-            _ => true,
-        };
         let is_same = inner.root == self.root && (self.is_strict || !inner.is_strict);
-        if is_same || !is_of_a_directory {
+        if is_same || !is_of_a_directory(dependency) {
             return Some(dependency.clone());
         }
         let (dir, strict, dependency) = match Elsewhere::parse(*kind, name) {

@@ -3,6 +3,7 @@
 mod arguments;
 #[cfg(target_os = "linux")]
 mod commands;
+mod direct;
 mod forget;
 mod identity;
 mod nested;

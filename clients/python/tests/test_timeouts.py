@@ -285,3 +285,26 @@ print(outer.answer().id)
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="it cannot see that a coroutine is made")
 def test_a_call_that_a_forked_worker_drops_counts():
     assert python(DROPS_IN_WORKER) == "None\n"
+
+
+WAITS_FOR_QUEUE = """
+import contextlib, multiprocessing, queue
+
+@evalmesh.tool(observed=True, version=1)
+def outer(how):
+    context = multiprocessing.get_context("fork")
+    results, may_end = context.Queue(), context.Event()
+    process = context.Process(target=may_end.wait)
+    process.start()
+    with contextlib.suppress(queue.Empty):
+        if how == "get": results.get(timeout=0.01)
+        if how == "join": process.join(0.01)
+    may_end.set()
+    process.join()
+
+print([bool(outer.answer(it).id) for it in ("get", "join", "patiently")])
+"""
+
+
+def test_a_timeout_for_a_single_process_counts():
+    assert python(WAITS_FOR_QUEUE) == "[False, False, True]\n"

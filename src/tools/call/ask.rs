@@ -16,20 +16,14 @@ use crate::reply::Reply;
 use crate::request::{Accept, Class};
 use crate::tools::nested::{Definitions, UsedAnswer, has_unchecked_calls};
 use crate::tools::question::{Answered, Question};
-use crate::tools::variants::{self, Catalog, Running};
-use crate::tools::workspace::{Choice, elsewhere};
+use crate::tools::variants::{self, Catalog};
+use crate::tools::workspace::{Choice, Workspace, elsewhere};
 use crate::tools::{Called, Tool, ToolFailure, decode};
 
 impl<A, T, E> Tool<A, T, E> {
     /// The same tool for a nested call. It gets the call stack and the tape of the calling tool,
     /// and its directory and `accept` unless it has its own.
     pub(in crate::tools) fn nested_in(&self, call: &Call) -> Result<Self, EvalError> {
-        let host = call.host.tape_path().map_or_else(|| self.host.clone(), |it| self.host.tape(it));
-        let host = match (host.accepted(), call.host.accepted()) {
-            // All members would be more than the node's own setting may allow.
-            (None, Some(accept @ Accept::Only(_))) => host.accept(accept),
-            _ => host,
-        };
         let workspace = match (self.workspace.choice(), call.workspace.choice()) {
             (Choice::Own, Choice::Sealed) => {
                 let why = "a tool that runs for a peer cannot ask one that has a directory";
@@ -41,25 +35,21 @@ impl<A, T, E> Tool<A, T, E> {
             }
             _ => Arc::clone(&call.workspace),
         };
+        Ok(self.nested_at(call, workspace))
+    }
+
+    /// As [`Self::nested_in`], with a given directory.
+    pub(super) fn nested_at(&self, call: &Call, workspace: Arc<Workspace>) -> Self {
+        let host = call.host.tape_path().map_or_else(|| self.host.clone(), |it| self.host.tape(it));
+        let host = match (host.accepted(), call.host.accepted()) {
+            // All members would be more than the node's own setting may allow.
+            (None, Some(accept @ Accept::Only(_))) => host.accept(accept),
+            _ => host,
+        };
         let variant = self.variant.as_ref().map(|it| call.running.variant_for(it));
         let inherits_accept = self.host.accepted().is_none();
         let callers = call.callers.clone();
-        Ok(Self { host, workspace, callers, variant, inherits_accept, ..self.clone() })
-    }
-
-    /// Must be called where a user makes a call that is not nested.
-    pub(in crate::tools) fn warn_if_in_a_run(&self) {
-        const UNTRACKED: &str = "is called directly by a running tool, whose cached answer will \
-            not follow it; use `call.ask`";
-        self.warn_in_a_run(UNTRACKED);
-    }
-
-    pub(in crate::tools) fn warn_in_a_run(&self, warning: &'static str) {
-        if Running::current().is_under_way()
-            && let Ok(identity) = &self.identity
-        {
-            identity.warn_once(warning);
-        }
+        Self { host, workspace, callers, variant, inherits_accept, ..self.clone() }
     }
 
     /// Its `accept`, unless that is its caller's.
@@ -108,7 +98,7 @@ impl Call {
         E: DeserializeOwned,
     {
         // Counted at once, since a deadline that has passed may drop it before its first poll.
-        self.tracked().unfinished += 1;
+        self.tracked().begin();
         self.finish_asking(tool, arguments)
     }
 

@@ -40,6 +40,7 @@ impl Call {
     /// The tool is not cached if the command is not, for example because it used the network or
     /// failed for the first time. Observation needs Linux and the feature `cli`.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        self.tracked().has_used_call = true;
         let argv = vec![program.as_ref().to_owned()];
         Command { call: self.clone(), argv, env: Vec::new(), dir: PathBuf::new() }
     }

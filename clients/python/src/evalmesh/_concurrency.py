@@ -246,6 +246,24 @@ def _join(join: Any, thread: threading.Thread, timeout: float | None = None) -> 
         _note_timeout()
 
 
+def _note_timeout_for_process() -> None:
+    if run := _runs.caller():
+        run.pending.note_timeout_for_process()
+
+
+def _poll(poll: Any, connection: Any, timeout: float | None = 0.0) -> Any:
+    """The queues of `multiprocessing` wait through this. With 0, a pool empties its own."""
+    if not (is_ready := poll(connection, timeout)) and timeout:
+        _note_timeout_for_process()
+    return is_ready
+
+
+def _join_process(join: Any, process: Any, timeout: float | None = None) -> None:
+    join(process, timeout)
+    if timeout and process.is_alive():
+        _note_timeout_for_process()
+
+
 def _set_timer(set_timer: Any, loop: Any, /, *args: Any, **kwargs: Any) -> Any:
     if len(args) < 2 or not _runs.caller() or not _is_timeout(callback := args[1]):
         return set_timer(loop, *args, **kwargs)
@@ -277,7 +295,8 @@ _METHODS: Methods = {
         **dict.fromkeys(("imap", "imap_unordered"), _give_lazily),
     },
     ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result},
-    ("multiprocessing.process", "BaseProcess"): {"start": _start_process},
+    ("multiprocessing.process", "BaseProcess"): {"start": _start_process, "join": _join_process},
+    ("multiprocessing.connection", "Connection"): {"poll": _poll},
     ("asyncio", "BaseEventLoop"): {"call_at": _set_timer},
     ("uvloop", "Loop"): {"call_later": _set_timer},
 }

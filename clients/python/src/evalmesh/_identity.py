@@ -41,6 +41,8 @@ class Code(NamedTuple):
     """The names of what keeps a call without a tape from being cached."""
     has_decimals: bool = False
     has_draws: bool = False
+    shape: str = ""
+    """With a `version`, the digest of the result's annotation, even if `digest` is empty."""
 
     def text(self, is_taped: bool) -> str:
         return self.digest if is_taped else self.digest + self.local
@@ -154,9 +156,12 @@ class Identity:
     def of_nested(self, is_taped: bool) -> str:
         """With what the signature adds to the key of a call, or leaves out of it."""
         implied = []
-        if self.given.is_memoised and not self.code() and (result := self._cached(None)):
-            # It is not in the key, but a result that no longer fits it is a miss.
-            implied.append(f" -> {result.digest}")
+        if self.given.is_memoised and not self.code():
+            # It is not in the key, but a hit is converted to it, or else is a miss. A tool that
+            # other languages share has only the project's classes here.
+            has_classes = self._cached(None) is not None
+            if has_classes or self.given.identity is None:
+                implied.append(f" -> {self._walked[None].shape}")
         for name, parameter in self._signature.parameters.items():
             if name not in self._keyed:
                 implied.append(f" without {name}")
@@ -234,6 +239,7 @@ class Identity:
             unknown,
             walk.has_decimals and has_code,
             walk.has_draws and "seed" not in walk.mentioned,
+            "" if has_code else digest,
         )
 
     def numbered_enums(self, hints: list[Any]) -> list[str]:

@@ -42,6 +42,10 @@ class Pending:
             if thread == threading.get_ident():
                 self.begin_wait(task)
 
+    def note_timeout_for_process(self) -> None:
+        if self.has_used_processes:
+            self.doubt = "it has stopped waiting for one of its processes"
+
     def why_not_cached(self) -> str | None:
         """Asked when the function has returned."""
         if self._waits or not all(map(Future.done, self.polled.copy())):
