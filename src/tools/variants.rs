@@ -207,6 +207,13 @@ impl Catalog {
         }
     }
 
+    /// Whether a variant exists only because of a later run, which a replay would skip.
+    pub(super) fn is_made_on_demand(&self, variant: &Variant) -> bool {
+        let Self::Registry { defined_in: siblings, after } = self else { return false };
+        let run = &variant.defined_in;
+        !run.is(&Running::default()) && !run.is(siblings) && variant.number > Some(*after)
+    }
+
     /// The variants with a name. `None` if the other program has not sent them.
     pub(super) fn variants(&self, host: &Host, name: &str) -> Option<Vec<Arc<Variant>>> {
         let (siblings, after) = match self {

@@ -16,11 +16,12 @@ import { callHeader, secrets } from "./models.js";
 import {
   CHECKOUT,
   JAVASCRIPT,
-  MODULE,
   type Made,
   asNested,
   inherited,
   isDerivedToRun,
+  isOfModule,
+  ofModule,
   repeat,
   variable,
   warnOfFormer,
@@ -120,7 +121,7 @@ export class Exchange {
     const { derivedDir } = inner.#tool;
     // The path of the checkout is not in this tool's key.
     if (this.question.hasCheckout(inner.question.arguments + JSON.stringify(derivedDir ?? null))) {
-      this.#trackOwn(CHECKOUT);
+      this.#trackOwn(CHECKOUT + this.#tool.name);
     }
   }
 
@@ -319,8 +320,7 @@ export class Exchange {
     const json = this.#encode(isShared && isStream ? (value ?? null) : value);
     if (json === undefined) return this.answer;
     this.#checkModules();
-    // Running a module is no sign that the function reads its inputs through its `Call`.
-    const hasInputs = this.#reads.some(([read]) => !read.name?.startsWith(MODULE));
+    const hasInputs = this.#reads.some(([read]) => !isOfModule(read.name));
     if (isTracked && !hasInputs && !this.#hasChildren) {
       if (this.#reads.length > 0) this.#isVolatile = true;
       warnOnce(
@@ -530,13 +530,13 @@ export class Exchange {
   }
 
   noteModule(path: string): void {
-    if (this.isMemoised) this.#trackOwn(MODULE + path);
+    if (this.isMemoised) for (const name of ofModule(path, this.#tool)) this.#trackOwn(name);
   }
 
   /** The node has read them later than this side. It records nothing if a value differs. */
   #checkModules(): void {
     for (const name of new Set(this.#reads.map(([read]) => read.name))) {
-      if (name?.startsWith(MODULE)) this.#trackOwn(name);
+      if (name && isOfModule(name)) this.#trackOwn(name);
     }
   }
 

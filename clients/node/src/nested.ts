@@ -1,5 +1,7 @@
 /** What the node is told about the tools that ask each other. It travels among the variables. */
 
+import { isAbsolute } from "node:path";
+
 import { type Definition, type Options, describe, keysOf, registry } from "./definition.js";
 import { warnOnce } from "./errors.js";
 import { type Address, postTo } from "./node.js";
@@ -8,9 +10,10 @@ import { type Run, TOOL_PREFIX, type Variant } from "./variants.js";
 
 /** A variable that other clients find unset. A result that they cannot read depends on it. */
 export const JAVASCRIPT = "the caller is JavaScript";
-export const CHECKOUT = "the path of the checkout";
+/** Stands for the path of the checkout that has a tool, whose name follows. */
+export const CHECKOUT = "the checkout of ";
 /** Stands for the content of a wasm module, whose path follows. */
-export const MODULE = "the module ";
+const MODULE = "the module ";
 
 const UNKNOWN =
   "which is defined while it runs, so its answer is not reused; define both beforehand, with " +
@@ -36,13 +39,28 @@ function listed(variants: Variant<Definition>[], descriptions: string[], isTaped
   return `[${[...described].join(",")}]`;
 }
 
+function checkouts(owner: string, tool: Definition): string {
+  const owners =
+    owner === tool.name ? [tool] : registry.visible(owner, undefined).map((it) => it.definition);
+  const paths = new Set(owners.map((it) => it.identity.checkout ?? process.cwd()));
+  return JSON.stringify([...paths].sort());
+}
+
+/** The variables for a wasm module. In another checkout, the code may arrive at another path. */
+export function ofModule(path: string, tool: Definition): string[] {
+  return isAbsolute(path) ? [MODULE + path, CHECKOUT + tool.name] : [MODULE + path];
+}
+
+/** Running a module is no sign that a function reads its inputs through its `Call`. */
+export function isOfModule(name = ""): boolean {
+  return name.startsWith(MODULE) || name.startsWith(CHECKOUT);
+}
+
 /** The value of a variable, or the definitions of the tools with a name. */
 export function variable(name: string, tool: Definition, isTaped: boolean): string | null {
   if (name === JAVASCRIPT) return "yes";
-  if (name === CHECKOUT) return tool.identity.checkout ?? null;
-  if (name.startsWith(MODULE)) {
-    return moduleFingerprint(name.slice(MODULE.length), tool.identity.checkout);
-  }
+  if (name.startsWith(CHECKOUT)) return checkouts(name.slice(CHECKOUT.length), tool);
+  if (name.startsWith(MODULE)) return moduleFingerprint(name.slice(MODULE.length));
   if (!name.startsWith(TOOL_PREFIX)) return process.env[name] ?? null;
   const found = registry.visible(name.slice(TOOL_PREFIX.length), tool.variant);
   const descriptions = found.map((it) => description(it, isTaped));

@@ -3,6 +3,7 @@
 import { execFile } from "node:child_process";
 import { existsSync } from "node:fs";
 import { Agent, type IncomingMessage, request } from "node:http";
+import type { Socket } from "node:net";
 import { text } from "node:stream/consumers";
 import { fileURLToPath } from "node:url";
 
@@ -38,6 +39,7 @@ export class Response {
   ) {
     // The connection may break while nobody reads. The next read then reports it.
     this.#message = message.on("error", () => undefined);
+    this.#socket?.unref();
   }
 
   async json(): Promise<unknown> {
@@ -66,11 +68,22 @@ export class Response {
     this.#message.destroy();
   }
 
-  #wait<T>(awaited: Promise<T>): Promise<T> {
-    return whileAlive(this.address.url, awaited).catch((error: unknown) => {
+  /** After the end of the response, it may belong to another one. */
+  get #socket(): Socket | undefined {
+    return this.#message.complete ? undefined : this.#message.socket;
+  }
+
+  /** Only waiting keeps the process alive, and not the claim of a stream that nobody reads. */
+  async #wait<T>(awaited: Promise<T>): Promise<T> {
+    this.#socket?.ref();
+    try {
+      return await whileAlive(this.address.url, awaited);
+    } catch (error) {
       this.close();
       throw error;
-    });
+    } finally {
+      this.#socket?.unref();
+    }
   }
 
   async *#read(): AsyncGenerator<Event, void> {

@@ -41,14 +41,12 @@ function mountsBelow(directories: string[]): string[] {
 }
 
 /** The value of the variable that stands for a wasm module among the inputs of a tool. */
-export function moduleFingerprint(path: string, checkout?: string): string {
-  // In another checkout, the same code may arrive at another absolute path.
-  const place = isAbsolute(path) ? (checkout ?? process.cwd()) : "";
+export function moduleFingerprint(path: string): string {
   try {
-    if (!statSync(path, { throwIfNoEntry: false })?.isFile()) return `no file ${place}`;
-    return `${createHash("sha256").update(readFileSync(path)).digest("hex")} ${place}`;
+    if (!statSync(path, { throwIfNoEntry: false })?.isFile()) return "no file";
+    return createHash("sha256").update(readFileSync(path)).digest("hex");
   } catch {
-    return `unreadable ${place}`;
+    return "unreadable";
   }
 }
 

@@ -85,7 +85,12 @@ const TAKES_NO_VALUE = "a cached or shared stream takes no value; make its tool 
 /** The streams that this process is producing, by their questions. */
 const producers = new Map<string, Producer>();
 
+/** Ends the streams that their consumers have dropped without `return`. Others may wait for them. */
+const dropped = new FinalizationRegistry<Producer>((producer) => producer.abandon());
+
 async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<unknown, unknown> {
+  // Only this generator refers to it.
+  const consumer = {};
   const exchange = new Exchange(definition, args);
   const request = exchange.question.withoutPolicy;
   // A generator advances only when its consumer asks, and that may be this very caller.
@@ -99,6 +104,7 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
     }
     if (exchange.answer) return exchange.answer.value;
     producers.set(request, (producer = new Producer(exchange)));
+    dropped.register(consumer, producer, consumer);
     for (let step = producer.next(undefined); ;) {
       const next = await step;
       if (next.done) return next.value;
@@ -114,6 +120,7 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
       step = producer.next(sent);
     }
   } finally {
+    dropped.unregister(consumer);
     if (producers.get(request) === producer) producers.delete(request);
     exchange.close();
     await producer?.close();
@@ -159,6 +166,13 @@ class Producer {
       this.#ahead.push(this.#step(() => this.#generator.next()));
       await this.#last;
     }
+  }
+
+  /** Gives up the claim, unless it is running ahead for another consumer. */
+  abandon(): void {
+    const request = this.#exchange.question.withoutPolicy;
+    if (producers.get(request) === this) producers.delete(request);
+    if (!this.#runsAhead) this.#exchange.close();
   }
 
   async close(): Promise<void> {

@@ -252,3 +252,13 @@ test("the sleeps of inner tools, and those between calls or items, are no timeou
   };
   notEqual((await tool("patient", patient, options).answer()).id, null);
 });
+
+test("a stream that is dropped does not keep its process alive", () => {
+  const source = `import { tool } from "${import.meta.resolve("evalmesh")}";
+    const words = tool("words", function* () { yield "one"; }, { observed: true });
+    globalThis.kept = words();
+    console.log((await kept.next()).value);`;
+  writeFileSync("dropped.mjs", source);
+  const { status, stdout } = spawnSync(process.execPath, ["dropped.mjs"], { timeout: 60_000 });
+  deepEqual([status, String(stdout)], [0, "one\n"]);
+});

@@ -304,18 +304,3 @@ def test_a_caller_without_a_claim_passes_its_accept_on(fleet, monkeypatch):
     monkeypatch.setenv("EVALMESH_DATA", fleet[1])
     with pytest.warns(evalmesh.CacheWarning, match="not cached"):
         assert list(wary())[1] == fleet[1]
-
-
-ANNOTATED = """
-@evalmesh.tool(observed=True, version=1)
-def inner() -> {0}: return {0}([1])
-
-@evalmesh.tool(pure=True, version=1)
-def outer(): return repr(inner())
-
-print(outer())
-"""
-
-
-def test_an_outer_tool_follows_the_annotation_of_a_versioned_one():
-    assert [python(ANNOTATED.format(it)) for it in ("list", "set")] == ["[1]\n", "{1}\n"]

@@ -74,7 +74,8 @@ def test_a_retry_may_reach_the_node_before_the_end_of_its_broken_stream(monkeypa
 def test_a_consumer_does_not_wait_for_its_own_stream():
     first = tokens("ef")
     assert next(first) == Token("e")
-    assert list(tokens("ef")) == [Token("e"), Token("f")]
+    with pytest.warns(match="runs a second time"):
+        assert list(tokens("ef")) == [Token("e"), Token("f")]
     assert list(first) == [Token("f")]
 
 
@@ -85,7 +86,8 @@ def test_a_refresh_does_not_wait_for_the_stream_of_its_own_consumer():
 
     first = letters()
     assert next(first) == "a"
-    assert list(letters.options(policy="write-only")()) == ["a", "b"]
+    with pytest.warns(match="runs a second time"):
+        assert list(letters.options(policy="write-only")()) == ["a", "b"]
     assert list(first) == ["b"]
 
 
@@ -189,3 +191,20 @@ def test_what_is_sent_to_a_generator_arrives_and_is_not_cached():
     next(stream)
     with pytest.raises(evalmesh.Error, match="nothing can be sent"):
         stream.send("hi")
+
+
+def test_a_consumer_may_wait_for_a_task_that_reads_its_stream(monkeypatch):
+    monkeypatch.setattr("evalmesh._producing._STALLED_SECONDS", 0.05)
+
+    @tool(observed=True)
+    async def syllables():
+        yield "one"
+
+    async def again():
+        return [it async for it in syllables()]
+
+    async def read():
+        return [await asyncio.wait_for(asyncio.create_task(again()), 60) async for _ in syllables()]
+
+    with pytest.warns(match="runs a second time"):
+        assert asyncio.run(read()) == [["one"]]

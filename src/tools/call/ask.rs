@@ -277,7 +277,9 @@ impl Call {
             !derived.defined_in.is(&self.running)
                 && !found.iter().any(|it| Arc::ptr_eq(it, derived))
         });
-        if is_of_other_run || !found.iter().any(stands_for_it) {
+        let is_taped = self.host.tape_path().is_some();
+        let mut lasting = found.iter().filter(|it| !(is_taped && catalog.is_made_on_demand(it)));
+        if is_of_other_run || !lasting.any(stands_for_it) {
             return Ok(None);
         }
         let own = variant.definition(false).await?;

@@ -131,3 +131,21 @@ async fn copies_that_have_asked_different_tools_of_one_name_are_not_replayed() {
         assert!(miss(&copy).await.contains("which of several tools with one name"));
     }
 }
+
+#[tokio::test]
+async fn an_inner_tool_that_is_made_on_first_use_is_replayed() {
+    let top = tempfile::tempdir().unwrap();
+    for policy in [Policy::Normal, Policy::Replay] {
+        let node = Node::builder().start().unwrap();
+        let (own, made) = (node.clone(), std::sync::OnceLock::new());
+        let function = move |call: Call, text: String| {
+            let inner = made.get_or_init(|| model(&own, 1, "small")).clone();
+            async move { Ok(call.ask(&inner, &text).await?.value) }
+        };
+        let lazy: Text = node.tool("lazy", 1, function).identity("lazy").key(&());
+        let lazy = lazy.tape(top.path().join("tape")).with(policy);
+        for text in ["first", "second"] {
+            assert_eq!(lazy.call(&text.to_owned()).await.unwrap().value, "small 1");
+        }
+    }
+}

@@ -6,6 +6,7 @@ Invariant: once the function has run, its caller gets the result, whatever becom
 import contextlib
 import contextvars
 import os
+import sys
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -35,10 +36,7 @@ if TYPE_CHECKING:
 # Tells the node for which calls the policy "once" decides together.
 _RUN = os.urandom(8).hex()
 _FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew"
-_LOCAL_CLASS = (
-    "with an instance of a class that is defined in a function, so its answer is not reused; "
-    "define the class at the top of a module"
-)
+_SETS = "after {} has changed, so its answer is not reused; pass the value as an argument"
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
 
 
@@ -84,7 +82,8 @@ class Exchange:
         # Other tasks run during the lookup, but not before the first `await` of a plain coroutine.
         self._snapshot = tool.snapshot(args, kwargs) if self.is_memoised and not blocking else None
         # As its lookup finds it. What the function makes of it is part of its code.
-        self._decimals = _inputs.value(_inputs.DECIMALS, tool.identity.home)
+        self._decimals = _inputs.value(_inputs.DECIMALS, is_taped)
+        self._modules = len(sys.modules)
         self._inherited: dict[str, Any] = {}
         if parent := self._parent:
             self._inherited = _nested.inherited(self.request, parent.request | parent._inherited)
@@ -116,6 +115,8 @@ class Exchange:
             self._parent._is_volatile = True
         if self._parent and self._parent.is_memoised and self._made:
             self._parent._calls.append(self._made)
+            for name in self._made.changed_since(self._parent._made):
+                self._parent.tool.warn_about(self.tool, _SETS.format(name))
         if self._parent:
             self._parent.pending.calls.discard(self)
 
@@ -238,18 +239,12 @@ class Exchange:
     async def _depend_on_call(self, inner: "Exchange") -> None:
         """Tracks what the description of a nested tool does not show."""
         self._is_volatile |= inner.tool.is_derived_to_run()
-        # The path of the checkout is not in this tool's key.
-        asked = [inner.request["arguments"], inner.tool.derived_dir()]
-        if self._root and _results.mentions(asked, self._root):
-            await self._track_variable(_inputs.CHECKOUT, inner._blocking)
-        if inner._asked.has_decimals:
-            await self._track_variable(_inputs.DECIMALS, inner._blocking)
-        for kind in inner._asked.classes:
-            if name := _inputs.name_of(kind):
-                await self._track_variable(name, inner._blocking)
-            elif self.tool.identity.given.version is not None:
-                self._is_volatile = True
-                self.tool.warn_about(inner.tool, _LOCAL_CLASS)
+        names = _nested.implied_variables(
+            inner.tool, inner._asked, self.tool, self._root, self._modules
+        )
+        self._is_volatile |= names is None
+        for name in names or ():
+            await self._track_variable(name, inner._blocking)
 
     async def _track_variable(self, name: str, blocking: bool) -> None:
         read = {"kind": "env", "name": name, "value": self._variable(name)}
@@ -311,7 +306,7 @@ class Exchange:
                 name, data = await self._event()
                 if is_retry and name == "item":
                     self._hang_up()
-                    await self._sleep(_abandoned.NOTICE_SECONDS)
+                    await self.sleep(_abandoned.NOTICE_SECONDS)
                     name, data = await self._event()
             except Unavailable as error:
                 was_connected = self._response is not None
@@ -320,7 +315,7 @@ class Exchange:
                     raise
                 if retries and was_connected and not isinstance(error, Unresponsive):
                     if self._is_paid():
-                        await self._sleep(_resume.HEAD_START_SECONDS)
+                        await self.sleep(_resume.HEAD_START_SECONDS)
                     continue
                 if self._policy in ("replay", "once"):
                     raise Unavailable(f"cannot replay `{self.tool.name}`: {error}") from None
@@ -347,7 +342,7 @@ class Exchange:
     def _tape(self) -> str | None:
         return self.request.get("tape")
 
-    async def _sleep(self, seconds: float) -> None:
+    async def sleep(self, seconds: float) -> None:
         if self._blocking:
             time.sleep(seconds)  # noqa: ASYNC251 (no event loop runs here)
         else:
@@ -434,6 +429,9 @@ class Exchange:
     def note_module(self, path: str) -> None:
         """The function runs the wasm module at this path."""
         finish(self._track_variable(_inputs.MODULE + path, blocking=True))
+        if os.path.isabs(path):
+            # In another checkout, the same code may arrive at another path.
+            finish(self._track_variable(_inputs.CHECKOUT + self.tool.name, blocking=True))
 
     async def _check_modules(self) -> None:
         """The node has read them later than this side. It records nothing if a value differs."""
@@ -442,6 +440,7 @@ class Exchange:
         for name in modules:
             await self._track_variable(name, self._blocking)
         # Running a module is no sign that the function reads its inputs through a `Call`.
+        names.discard(_inputs.CHECKOUT + self.tool.name)
         if modules and modules == names and self.request["class"] == "tracked":
             self._is_volatile |= not self._has_children
 

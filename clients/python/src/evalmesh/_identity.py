@@ -169,7 +169,7 @@ class Identity:
                 # A call that uses such a default is refused.
                 with contextlib.suppress(TypeError, RecursionError):
                     default = encode(parameter.default, True, HiddenState(self, is_taped).digest)
-                    implied.append(f" {name}={to_json(default)}")
+                    implied.append(f" {name}={to_json(in_order(default))}")
         return self.text(is_taped) + "".join(implied)
 
     def former(self) -> str:
@@ -220,15 +220,7 @@ class Identity:
                 unfollowed.append(f"the cache of {helper_name}")
         if walk.runs_programs and walk.mentioned & _kinds.PROCESSES:
             unfollowed.append("the files of the programs that its processes run")
-        local, unknown = "", list(walk.unknown)
-        if walk.local and has_code:
-            other = Walk(self.home, texts=walk.texts)
-            roots = [(it, Way(name)) for name, it in sorted(walk.local.items())]
-            local = "+" + other.digest([(tuple(sorted(walk.local)), Way("")), *roots])
-            walk.bindings.extend(other.bindings)
-            unknown += [
-                f"a stand-in for a library's function, with {it}" for it in other.unfollowed
-            ]
+        local, unknown = follow_local(walk)
         return Code(
             "" if is_empty else digest,
             unfollowed,
@@ -324,6 +316,18 @@ class HiddenState:
             self._known[same] = walk.digest([(state, Way(name, by_content=True))]), state
             self.unknown += [it for it in walk.unfollowed if it.startswith(f"{name}.")]
         return self._known[same][0]
+
+
+def follow_local(walk: Walk) -> tuple[str, list[str]]:
+    """`Code.local` and `Code.unknown`, after a walk."""
+    local, unknown = "", list(walk.unknown)
+    if walk.local and walk.has_code:
+        other = Walk(walk.home, texts=walk.texts)
+        roots = [(it, Way(name)) for name, it in sorted(walk.local.items())]
+        local = "+" + other.digest([(tuple(sorted(walk.local)), Way("")), *roots])
+        walk.bindings.extend(other.bindings)
+        unknown += [f"a stand-in for a library's function, with {it}" for it in other.unfollowed]
+    return local, unknown
 
 
 def _digest(data: Any) -> str:

@@ -9,13 +9,14 @@ import os
 import sys
 from typing import Any
 
-from ._identity import Code
+from ._identity import Code, follow_local
 from ._project import Home
 from ._walk import Walk, Way
 
 # A result that only Python can read depends on it.
 PYTHON = "the caller is Python"
-CHECKOUT = "the path of the checkout"
+# Stands for the path of the checkout that has a tool, whose name follows.
+CHECKOUT = "the checkout of "
 DECIMALS = "the precision and rounding of decimals"
 # Stands for the content of a wasm module, whose path follows.
 MODULE = "the module "
@@ -24,21 +25,21 @@ _CLASS = "the class "
 _walked: dict[type, Code] = {}
 
 
-def value(name: str, home: Home) -> str | None:
-    """`home` is that of the tool."""
-    if name == CHECKOUT:
-        return home.root
+def value(name: str, is_taped: bool) -> str | None:
+    """That of a variable which names no tool."""
     if name == DECIMALS:
         context = decimal.getcontext()
         return f"{context.prec} {context.rounding}"
     if name == PYTHON:
         return "yes"
     if name.startswith(MODULE):
-        return _module(name.removeprefix(MODULE), home)
+        return _module(name.removeprefix(MODULE))
     if not name.startswith(_CLASS):
         return os.environ.get(name)
-    kind = _class_named(name)
-    return _code(kind).digest if kind else None
+    if not (kind := _class_named(name)):
+        return None
+    code = _code(kind)
+    return None if code.unknown and not is_taped else code.text(is_taped)
 
 
 def name_of(kind: type) -> str | None:
@@ -47,16 +48,14 @@ def name_of(kind: type) -> str | None:
     return name if _class_named(name) is kind else None
 
 
-def _module(path: str, home: Home) -> str:
-    # In another checkout, the same code may arrive at another absolute path.
-    place = (home.root or os.getcwd()) if os.path.isabs(path) else ""
+def _module(path: str) -> str:
     if not os.path.isfile(path):
-        return f"no file {place}"
+        return "no file"
     try:
         with open(path, "rb") as file:
-            return f"{hashlib.sha256(file.read()).hexdigest()} {place}"
+            return hashlib.sha256(file.read()).hexdigest()
     except OSError:
-        return f"unreadable {place}"
+        return "unreadable"
 
 
 def _class_named(name: str) -> type | None:
@@ -72,5 +71,7 @@ def _code(kind: type) -> Code:
     if code is None or not code.bindings.hold():
         walk = Walk(Home(vars(sys.modules[kind.__module__])), True)
         digest = walk.digest([(kind, Way(kind.__name__))])
-        code = _walked[kind] = Code(digest, [], walk.texts.has_root, walk.bindings, [])
+        local, unknown = follow_local(walk)
+        code = Code(digest, [], walk.texts.has_root, walk.bindings, [], local, unknown)
+        _walked[kind] = code
     return code

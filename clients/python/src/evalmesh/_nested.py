@@ -1,11 +1,13 @@
 """What the node is told about the tools that ask each other. It travels among the variables."""
 
 import dataclasses
+import os
+import sys
 from collections.abc import Callable
 from typing import Any
 
-from . import _http, _inputs, _variants
-from ._definition import Definition, with_environment
+from . import _http, _inputs, _results, _variants
+from ._definition import Definition, Request, with_environment
 from ._runs import Run
 from ._values import to_json
 from ._variants import TOOL_PREFIX, Variant
@@ -13,6 +15,14 @@ from ._variants import TOOL_PREFIX, Variant
 _UNKNOWN = (
     "which is defined while it runs, so its answer is not reused; define both beforehand, with any "
     "relative `dir`"
+)
+_LOCAL_CLASS = (
+    "with an instance of a class that is defined in a function, so its answer is not reused; "
+    "define the class at the top of a module"
+)
+_LATE_CLASS = (
+    "with an instance of a class that is imported while it runs, so a new process does not reuse "
+    "its answer; import that beforehand"
 )
 _AMBIGUOUS = (
     "and several different tools have that name, so its answers are not reused by other "
@@ -22,8 +32,12 @@ _AMBIGUOUS = (
 
 def variable(name: str, tool: Definition, is_taped: bool) -> str | None:
     """The value of a variable, or the definitions of the tools with a name."""
+    if name.startswith(_inputs.CHECKOUT):
+        owner = name.removeprefix(_inputs.CHECKOUT)
+        owners = [tool] if owner == tool.name else _variants.visible(owner, None)
+        return to_json(sorted({it.identity.home.root or os.getcwd() for it in owners}))
     if not name.startswith(TOOL_PREFIX):
-        return _inputs.value(name, tool.identity.home)
+        return _inputs.value(name, is_taped)
     variants = _variants.visible(name.removeprefix(TOOL_PREFIX), tool.variant)
     return to_json([with_environment(it) for it in _variants.descriptions(variants, is_taped)])
 
@@ -41,7 +55,9 @@ def describe(
         own = None
     others, described = _variants.descriptions(found, is_taped), own and own.describe(is_taped)
     # A tool that the run has defined is as good as an equal one from the same line of code.
-    pairs = zip(found, others, strict=False)
+    pairs = [*zip(found, others, strict=False)]
+    if is_taped:
+        pairs = [(it, other) for it, other in pairs if not it.is_made_on_demand(outer.variant)]
     if own and described and any((it.site, other) == (own.site, described) for it, other in pairs):
         told["=variant"] = to_json(with_environment(described))
         told[TOOL_PREFIX + inner.name] = to_json([*map(with_environment, others)])
@@ -50,6 +66,29 @@ def describe(
     else:
         outer.warn_about(inner, _UNKNOWN)
     return told
+
+
+def implied_variables(
+    inner: Definition, asked: Request, outer: Definition, root: str | None, modules: int
+) -> list[str] | None:
+    """What the key of a nested call has, and the description of its tool does not show.
+
+    `None` if no variable can stand for that. `root` is that of the outer request, at whose time so
+    many `modules` were imported.
+    """
+    names = [_inputs.DECIMALS] if asked.has_decimals else []
+    # The path of the checkout is not in the outer tool's key.
+    if root and _results.mentions([asked.body["arguments"], inner.derived_dir()], root):
+        names.append(_inputs.CHECKOUT + outer.name)
+    for kind in asked.classes:
+        if name := _inputs.name_of(kind):
+            names.append(name)
+            if kind.__module__ in list(sys.modules)[modules:]:
+                outer.warn_about(inner, _LATE_CLASS)
+        elif outer.identity.given.version is not None:
+            outer.warn_about(inner, _LOCAL_CLASS)
+            return None
+    return names
 
 
 def inherited(request: dict[str, Any], outer: dict[str, Any]) -> dict[str, Any]:
@@ -69,6 +108,12 @@ class Made:
 
     body: dict[str, Any]
     digest: str | None = None
+
+    def changed_since(self, outer: "Made | None") -> list[str]:
+        """The variables that had other values at the lookup of its caller."""
+        before = outer.body["env"] if outer else {}
+        now = self.body["env"].items()
+        return [k for k, v in now if not k.startswith("=") and before.get(k, v) != v]
 
     async def repeat(
         self, claim: tuple[_http.Address, str], value: Callable[[str], str | None], blocking: bool

@@ -16,7 +16,7 @@ from ._definition import NO_KEY, Answer, Definition, Options
 from ._errors import Error
 from ._exchange import Exchange
 from ._http import finish
-from ._values import to_json
+from ._producing import Producing
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -263,31 +263,6 @@ def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool)
     return exchange
 
 
-class _Producing:
-    """Marks a stream as being produced by a thread or task, while it is entered.
-
-    A generator advances only when its consumer asks. So that consumer must not wait for the same
-    stream in a second call.
-    """
-
-    _all: set[tuple[object, str]] = set()  # noqa: RUF012
-
-    def __init__(self, consumer: object, exchange: Exchange) -> None:
-        # A refresh waits for the stream too.
-        request = {name: value for name, value in exchange.request.items() if name != "policy"}
-        self._key = (consumer, to_json(request))
-        self._is_first = self._key not in self._all
-        if not self._is_first:
-            exchange.request["policy"] = "disabled"
-
-    def __enter__(self) -> None:
-        self._all.add(self._key)
-
-    def __exit__(self, *_: object) -> None:
-        if self._is_first:
-            self._all.discard(self._key)
-
-
 def _refuse_input(tool: Definition, sent: object) -> None:
     if sent is not None:
         raise Error(
@@ -297,7 +272,8 @@ def _refuse_input(tool: Definition, sent: object) -> None:
 
 def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[Any, Any, Any]:
     with _begin(tool, args, kwargs, blocking=True) as exchange:
-        producing = _Producing(threading.get_ident(), exchange)
+        producing = Producing(threading.get_ident(), exchange)
+        finish(producing.avoid_deadlock())
         while items := finish(exchange.look_up()):
             _refuse_input(tool, (yield items[0]))
         if exchange.answer is not None:
@@ -312,7 +288,8 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
                     return finish(exchange.commit(stop.value)).value
                 finish(exchange.emit(item))
                 try:
-                    resume, given = generator.send, (yield item)
+                    with producing.paused():
+                        resume, given = generator.send, (yield item)
                 except Exception as error:  # noqa: BLE001 (it is passed on)
                     resume, given = generator.throw, error
                 exchange.note_input(given)
@@ -324,7 +301,8 @@ async def _stream_async(
     import asyncio
 
     with _begin(tool, args, kwargs, blocking=False) as exchange:
-        producing = _Producing(asyncio.current_task(), exchange)
+        producing = Producing(asyncio.current_task(), exchange)
+        await producing.avoid_deadlock()
         while items := await exchange.look_up():
             _refuse_input(tool, (yield items[0]))
         if exchange.answer is not None:
@@ -341,7 +319,8 @@ async def _stream_async(
                         return
                     await exchange.emit(item)
                     try:
-                        resume, given = generator.asend, (yield item)
+                        with producing.paused():
+                            resume, given = generator.asend, (yield item)
                     except Exception as error:  # noqa: BLE001 (it is passed on)
                         resume, given = generator.athrow, error
                     exchange.note_input(given)

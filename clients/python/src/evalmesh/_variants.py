@@ -66,8 +66,9 @@ class Variant:
 
     def describe(self, is_taped: bool) -> dict[str, Any]:
         """The tool as it is now, for a caller with or without a tape."""
-        identity = self.identity.of_nested(is_taped)
-        return {**self.settings, "keys": self.identity.keys, "identity": identity}
+        # The keys come first, since the identity has the secrets that were last found in them.
+        keys = self.identity.keys
+        return {**self.settings, "keys": keys, "identity": self.identity.of_nested(is_taped)}
 
     def defined_in(self) -> Run | None:
         """The run that has defined the tool, while that lasts."""
@@ -79,6 +80,12 @@ class Variant:
             number, runs = to.origin
             return self.number < number if runs is None else self._run_began in runs
         return self.number < to.number or self.defined_in() in (None, to.defined_in())
+
+    def is_made_on_demand(self, to: "Variant | None") -> bool:
+        """Whether it exists only because of a later run, which a replay would skip."""
+        if not to or self._run_began in (None, to._run_began):
+            return False
+        return self.number > to.origin.number
 
     def original(self, run: Run) -> "Variant | None":
         """The variant that existed before a run, if this one is a later sample of it."""

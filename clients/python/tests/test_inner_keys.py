@@ -1,0 +1,151 @@
+"""An outer tool follows all that is in the key of a nested call, and nothing else."""
+
+import os
+from pathlib import Path
+
+import pytest
+from support import python
+
+from evalmesh import tool
+
+pytestmark = pytest.mark.usefixtures("node")
+
+
+ANNOTATED = """
+@evalmesh.tool(observed=True, version=1)
+def inner() -> {0}: return {0}([1])
+
+@evalmesh.tool(pure=True, version=1)
+def outer(): return repr(inner())
+
+print(outer())
+"""
+
+
+def test_an_outer_tool_follows_the_annotation_of_a_versioned_one():
+    assert [python(ANNOTATED.format(it)) for it in ("list", "set")] == ["[1]\n", "{1}\n"]
+
+
+PATCHED = """
+import dataclasses, os, textwrap
+
+@dataclasses.dataclass
+class Client:
+    def send(self): return textwrap.dedent("real")
+    @evalmesh.tool(observed=True)
+    def model(self): return self.send()
+
+@evalmesh.tool(pure=True, version=1)
+def agent(): return Client().model()
+"""
+
+
+def test_a_stand_in_that_the_class_of_an_argument_uses_counts():
+    patch = "textwrap.dedent = lambda text: 'fake'\n"
+    assert [python(f"{PATCHED}{it}print(agent())") for it in (patch, "")] == ["fake\n", "real\n"]
+
+
+SECRET = """
+import pydantic
+
+class Account(pydantic.BaseModel):
+    _api_key: str = ""
+
+account = Account()
+
+@evalmesh.tool(observed=True, version=1, key=account)
+def balance(): return account._api_key[-1]
+
+@evalmesh.tool(pure=True, version=1)
+def report(): return balance()
+
+for owner in "aab":
+    account._api_key = "sk-madeUp0123456789madeUp0123456789" + owner
+    print(report(), end="")
+"""
+
+
+def test_a_secret_in_the_inner_key_counts_at_once():
+    assert python(SECRET) == "aab"
+
+
+SET_AS_DEFAULT = """
+@evalmesh.tool(pure=True)
+def search(kinds=frozenset("abcdefg")): pass
+
+@evalmesh.tool(observed=True)
+def agent(): search()
+
+print(agent.answer().id)
+"""
+
+
+def test_the_order_of_a_set_among_the_defaults_does_not_count(monkeypatch):
+    monkeypatch.setenv("PYTHONHASHSEED", "1")
+    first = python(SET_AS_DEFAULT)
+    monkeypatch.setenv("PYTHONHASHSEED", "2")
+    assert python(SET_AS_DEFAULT) == first != "None\n"
+
+
+LIBRARY = """
+import evalmesh, pathlib
+
+ROOT = pathlib.Path(__file__).parent
+
+@evalmesh.tool(observed=True, version=1, identity="query")
+def query(path): return pathlib.Path(path).name
+
+@evalmesh.tool(pure=True, identity="search")
+def search(): return query(str(ROOT))
+"""
+USES_LIBRARY = """
+import sys
+sys.path.insert(0, {!r})
+from library import search
+
+@evalmesh.tool(observed=True, version=1)
+def agent(): return search()
+
+answer = agent.answer()
+print(answer.value, answer.origin == "computed")
+"""
+
+
+def test_the_checkout_of_an_inner_tool_counts():
+    for name in ("main", "branch"):
+        Path(name).mkdir()
+        Path(name, "pyproject.toml").touch()
+        Path(name, "library.py").write_text(LIBRARY)
+        script = USES_LIBRARY.format(os.path.abspath(name))
+        assert [python(script), python(script)] == [f"{name} True\n", f"{name} False\n"]
+
+
+LAZY = """
+@evalmesh.tool(pure=True, version=1, tape="lazy.jsonl", policy={!r})
+def agent():
+    from models import model
+    return model()
+
+samples = [agent, agent.sample(1)]
+print([it() for it in samples])
+"""
+
+
+def test_an_inner_tool_that_is_imported_on_first_use_is_replayed():
+    python("@evalmesh.tool(observed=True)\ndef model(): return 1", "models.py")
+    assert [python(LAZY.format(it)) for it in ("normal", "replay")] == ["[1, 1]\n"] * 2
+
+
+def test_a_variable_that_is_set_for_an_inner_tool_causes_a_warning(monkeypatch):
+    @tool(version=1)
+    def region(call):
+        return call.env("REGION")
+
+    @tool(observed=True, version=1, key=None)
+    def sets_region():
+        with monkeypatch.context() as patch:
+            patch.setenv("REGION", "north")
+            return region()
+
+    with pytest.warns(match="after REGION has changed"):
+        assert [sets_region(), sets_region()] == ["north"] * 2
