@@ -199,7 +199,6 @@ impl Call {
     }
 
     /// Whether the tool's answers may be reused.
-    #[cfg(feature = "cli")]
     pub(super) fn is_memoised(&self) -> bool {
         self.sample.is_some()
     }

@@ -475,9 +475,9 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         let caller = Caller::current();
         caller.begin();
         let (reply, origin, question) = caller.answer(self, Encoded::new(arguments)?).await?;
-        let called = decode(&reply, origin, question.map(|question| question.id));
-        caller.receive(&called);
-        called
+        let result = decode(&reply, origin, question.map(|question| question.id));
+        caller.receive(&result);
+        result
     }
 
     /// Returns the recorded result without running the tool. On a miss, the error says whether the

@@ -31,7 +31,7 @@ import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
 import { Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
 import { decode, encodeResult } from "./values.js";
-import { type Run, current, running, spoilOtherCopies } from "./variants.js";
+import { type Run, current, spoilOtherCopies } from "./variants.js";
 
 /** An item of a cached stream. */
 type Found = { item: unknown } | undefined;
@@ -97,7 +97,9 @@ export class Exchange {
           "package evalmesh; run `npm dedupe`",
       );
     }
-    const parent = running();
+    // Work that outlives its run belongs to the next one around that.
+    let parent = current.getStore();
+    while (parent instanceof Exchange && parent.isClosed) parent = parent.#parent;
     if (parent instanceof Exchange) [this.#parent, parent.#hasChildren] = [parent, true];
     this.#dir = tool.options.dir ?? (this.#parent ? this.#parent.#dir : process.cwd());
     this.#tape = (this.#parent && this.#parent.#tape) ?? tapeOf(tool.options);

@@ -19,17 +19,27 @@ export class Timing {
   #hasSlowCall = false;
   /** It may only have slept. */
   wasWoken = false;
-  /** A timer has decided a race, or has led to a rejection. */
+  /** A race was decided without the call, or a timer has led to a rejection. */
   hasTimedOut = false;
   /** What it waits for, oldest first, each with the number of timers' turns before that began. */
   readonly #waits = new Map<object, number>();
+  #endedWaits = 0;
 
   beginWait(awaited: object): void {
     this.#waits.set(awaited, turns);
   }
 
   endWait(awaited: object): void {
-    this.#waits.delete(awaited);
+    if (this.#waits.delete(awaited)) this.#endedWaits += 1;
+  }
+
+  /** Returns what to call when the race is decided, as by a timer or an `AbortSignal`. */
+  beginRace(): () => void {
+    const ended = this.#endedWaits;
+    return () => {
+      const isWithoutCall = this.#waits.size > 0 && this.#endedWaits === ended;
+      this.hasTimedOut ||= isWithoutCall || (isTurnOfTimer && this.wasWaiting());
+    };
   }
 
   noteCall(origin: string | undefined, millis: number): void {
@@ -84,8 +94,8 @@ export function watchTimers(): () => void {
 
 export function warnOfTimer(tool: string): void {
   warnOnce(
-    `this result of \`${tool}\` is not cached, because a timer woke it during a nested call, as ` +
-      "a timeout does; if it only sleeps or limits a rate, do that in the inner tool",
+    `this result of \`${tool}\` is not cached, because a timer woke it or a race ended during a ` +
+      "nested call, as in a timeout; if it only sleeps or limits a rate, do that in the inner tool",
   );
 }
 
@@ -136,8 +146,7 @@ function wrapRaces(): void {
       // A pool races many jobs, and goes on waiting for those that lose.
       const isPair = Array.isArray(args[0]) && args[0].length === 2;
       if (!run?.isMemoised || !isPair) return first;
-      const { timing } = run;
-      return first.finally(() => (timing.hasTimedOut ||= isTurnOfTimer && timing.wasWaiting()));
+      return first.finally(run.timing.beginRace());
     };
     Reflect.set(Promise, name, new Proxy(Reflect.get(Promise, name) as () => unknown, { apply }));
   }

@@ -262,3 +262,27 @@ test("a stream that is dropped does not keep its process alive", () => {
   const { status, stdout } = spawnSync(process.execPath, ["dropped.mjs"], { timeout: 60_000 });
   deepEqual([status, String(stdout)], [0, "one\n"]);
 });
+
+test("a race that an abort has won is not cached", async () => {
+  const options = { observed: true, version: 1, key: null };
+  const search = tool("aborted search", () => "found", options);
+  const skipping = async () => {
+    const searching = search();
+    const first = await Promise.race([searching, Promise.resolve("skipped")]);
+    await searching;
+    return first;
+  };
+  equal((await tool("skips", skipping, options).answer()).id, null);
+  match(String(await warnings()), /a race ended/);
+});
+
+test("work that outlives its tool belongs to the one around that", async () => {
+  mkdirSync("below");
+  writeFileSync("below/file", "");
+  const hasFile = tool("has file", (call) => call.exists("file"), { version: 1 });
+  let [open, job]: [(() => void)?, Promise<boolean>?] = [];
+  const starting = () => void (job = new Promise<void>((it) => (open = it)).then(() => hasFile()));
+  const start = tool("start job", starting, { volatile: true });
+  const supervising = () => start().then(() => (open?.(), job));
+  equal(await tool("supervise", supervising, { volatile: true, dir: "below" })(), true);
+});

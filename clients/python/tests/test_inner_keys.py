@@ -1,5 +1,6 @@
 """An outer tool follows all that is in the key of a nested call, and nothing else."""
 
+import contextvars
 import os
 from pathlib import Path
 
@@ -149,3 +150,19 @@ def test_a_variable_that_is_set_for_an_inner_tool_causes_a_warning(monkeypatch):
 
     with pytest.warns(match="after REGION has changed"):
         assert [sets_region(), sets_region()] == ["north"] * 2
+
+
+def test_a_context_that_outlives_its_run_keeps_no_sample():
+    contexts = []
+
+    @tool(observed=True, version=1, key=None)
+    def connects():
+        contexts.append(contextvars.copy_context())
+
+    @tool(observed=True, version=1, key=None)
+    def judges():
+        connects()
+
+    first = judges.answer().id
+    connects.sample(1)()
+    assert judges.answer().id == first

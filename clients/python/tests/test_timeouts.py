@@ -308,3 +308,27 @@ print([bool(outer.answer(it).id) for it in ("get", "join", "patiently")])
 
 def test_a_timeout_for_a_single_process_counts():
     assert python(WAITS_FOR_QUEUE) == "[False, False, True]\n"
+
+
+def test_a_thread_that_outlives_its_tool_belongs_to_the_one_around_that():
+    Path("below").mkdir()
+    Path("below/file").touch()
+    may_ask, found, threads = threading.Event(), [], []
+
+    @tool(version=1)
+    def has_file(call):
+        return call.exists("file")
+
+    @tool(volatile=True)
+    def start_job():
+        threads.append(threading.Thread(target=lambda: may_ask.wait() and found.append(has_file())))
+        threads[0].start()
+
+    @tool(volatile=True, dir="below")
+    def supervise():
+        start_job()
+        may_ask.set()
+        threads[0].join()
+
+    supervise()
+    assert found == [True]

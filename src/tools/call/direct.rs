@@ -38,14 +38,13 @@ impl Call {
     }
 }
 
-/// The running tool that makes a call, if there is one whose result may be cached.
+/// The running tool that makes a call, if there is one.
 #[derive(Clone)]
 pub(in crate::tools) struct Caller(Option<Box<Call>>);
 
 impl Caller {
     pub(in crate::tools) fn current() -> Self {
-        let cached = |call: &Call| call.running.is_under_way().then(|| Box::new(call.clone()));
-        Self(CALL.try_with(cached).ok().flatten())
+        Self(CALL.try_with(|call| Box::new(call.clone())).ok())
     }
 
     /// Keeps it from being cached until a matching [`Self::receive`].
@@ -151,7 +150,9 @@ async fn answer_nested<A: Serialize, T, E>(
 
 fn leave_uncached<A, T, E>(call: &Call, inner: &Tool<A, T, E>, why: &'static str) {
     call.prevent_recording();
-    if let Ok(identity) = &inner.identity {
+    if call.is_memoised()
+        && let Ok(identity) = &inner.identity
+    {
         identity.warn_once(why);
     }
 }

@@ -88,3 +88,11 @@ async fn a_direct_call_is_no_sign_that_a_tool_tracks_its_inputs() {
     let tool = node.tool("outer", 1, move |_: Call, text| ask_with("call", inner.clone(), text));
     assert_eq!(tool.key(&()).call(&String::new()).await.unwrap().id, None);
 }
+
+#[tokio::test]
+async fn an_effectful_tool_passes_on_its_tape() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let (inner, tape) = (model(&node, 1, "small"), top.path().join("tape"));
+    value(&outer(&node, "call", inner.clone()).effectful().tape(&tape)).await;
+    assert_eq!(origin(&inner.tape(&tape)).await, Origin::Disk);
+}

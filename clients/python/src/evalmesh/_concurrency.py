@@ -60,8 +60,9 @@ def _leave_uncached(remote_run: _RemoteRun, why: str) -> None:
 
 
 def _start_thread(start: Any, thread: threading.Thread) -> None:
-    if (run := _runs.possible_caller()) and thread.ident is None:
-        starter = _runs.Starter(weakref.ref(run), thread.daemon or not _runs.caller())
+    if (run := _runs.possible_caller() or _runs.parent()) and thread.ident is None:
+        stack = [weakref.ref(it) for it in run.stack()]
+        starter = _runs.Starter(stack, thread.daemon or not _runs.parent())
         work = thread.run
 
         def run_nested() -> None:
@@ -76,11 +77,11 @@ def _start_thread(start: Any, thread: threading.Thread) -> None:
 
 def _for_thread(pool: Any, task: Callable[..., Any]) -> Callable[..., Any]:
     """The thread of a pool works for whoever has submitted its task."""
-    if _runs.possible_caller():
+    if _runs.possible_caller() or _runs.parent():
         _shared_pools.add(pool)
     elif pool not in _shared_pools:
         return task
-    run, starter = _runs.caller(), _runs.starter.get()
+    run, starter = _runs.parent(), _runs.starter.get()
 
     def nested(*args: Any, **kwargs: Any) -> Any:
         _runs.starter.set(starter)

@@ -192,6 +192,12 @@ class Definition:
             other.variant, other.derived = None, variant
         return other
 
+    def unregistered(self) -> "Definition":
+        """A copy that does not keep the tool among the variants."""
+        other = copy.copy(self)
+        other.variant = other.derived = None
+        return other
+
     def may_change(self) -> bool:
         """Whether the same code and arguments may get another answer later."""
         is_fixed = self.fields["class"] == "pure" and "max_age" not in self.options

@@ -67,7 +67,7 @@ class Exchange:
         self._given: list[Any] = []
         self._repeated: list[Any] = []
         self.pending = Pending()
-        self._parent: Exchange | None = _runs.caller()
+        self._parent: Exchange | None = _runs.parent()
         try:
             is_taped = bool(self._parent and self._parent._is_taped())
             self._asked = tool.request(args, kwargs, is_taped)
@@ -119,6 +119,8 @@ class Exchange:
                 self._parent.tool.warn_about(self.tool, _SETS.format(name))
         if self._parent:
             self._parent.pending.calls.discard(self)
+        # A connection that the function has opened keeps this call, but must not keep a sample.
+        self.tool, self._variant = self.tool.unregistered(), None
 
     def stack(self) -> "list[Exchange]":
         stack = [self]

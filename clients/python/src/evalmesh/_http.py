@@ -294,7 +294,7 @@ async def _post(
         except BaseException as error:
             if connection:
                 connection._discard()
-            if not isinstance(error, OSError) or _is_from_handler(error):
+            if not isinstance(error, OSError) or is_from_handler(error):
                 raise
             # The node may have closed a connection while it was idle.
             if not idle:
@@ -333,11 +333,14 @@ def _allocate(length: int) -> Any:
 
 def _probe(address: Address, seconds: float) -> None:
     """Raises `Unresponsive` unless the node responds to a new request."""
+    deadline = time.monotonic() + seconds
     try:
         with socket.create_connection(address[:2], seconds) as probe:
             probe.sendall(f"GET /v1/ HTTP/1.1\r\nHost: {_authority(address)}\r\n\r\n".encode())
             probe.recv(1)
-    except TimeoutError:
+    except TimeoutError as error:
+        if is_from_handler(error) and time.monotonic() < deadline:
+            raise
         _silent_since[address] = time.monotonic()
         raise _unresponsive(address) from None
     except OSError:
@@ -360,12 +363,12 @@ def _as_unavailable() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if _is_from_handler(error):
+        if is_from_handler(error):
             raise
         raise Unavailable(f"the connection to the node broke: {error}") from error
 
 
-def _is_from_handler(error: OSError) -> bool:
+def is_from_handler(error: Exception) -> bool:
     """Whether this is the `TimeoutError` of a signal handler, which the caller must see."""
     return isinstance(error, TimeoutError) and error.errno is None
 

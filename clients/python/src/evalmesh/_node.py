@@ -101,6 +101,8 @@ def _ask_program() -> Address:
         door = json.loads(output)
         return parse(door["url"], door["token"])
     except (OSError, subprocess.TimeoutExpired, ValueError, LookupError, TypeError) as error:
+        if _http.is_from_handler(error):
+            raise
         raise Unavailable(f"`{command[0]} api` failed: {error}") from error
 
 

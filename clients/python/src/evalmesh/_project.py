@@ -107,6 +107,8 @@ def _first_commit(top: str) -> str:
             timeout=_GIT_SECONDS,
             check=True,
         )
+    except TimeoutError:
+        raise  # that of a signal handler
     except (OSError, subprocess.SubprocessError):
         return ""
     return done.stdout.decode().strip()

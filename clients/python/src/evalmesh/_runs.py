@@ -34,8 +34,8 @@ class Run(Protocol):
 class Starter(NamedTuple):
     """The run that has started a thread."""
 
-    run: "weakref.ref[Run]"
-    """Weak, since the thread may long outlive it."""
+    stack: "list[weakref.ref[Run]]"
+    """With those around it. Weak, since the thread may long outlive them."""
     is_shared: bool
     """Whether the thread is a daemon. Such a one is often started on first use, and serves all."""
 
@@ -82,18 +82,28 @@ def running() -> Run | None:
 
 
 def caller() -> Any:
-    """The run in which a call would be nested. A task or thread may outlive that."""
+    """The run that has started the present task or thread, unless it has ended."""
     run = current.get()
     if run is None and (started := starter.get()) and not started.is_shared:
-        run = started.run()
+        run = started.stack[0]()
     return run if run and not run.is_closed else None
+
+
+def parent() -> Any:
+    """The run in which a call is nested: the `caller`, or after its end one around that."""
+    stack: list[Run | None] = []
+    if run := current.get():
+        stack = run.stack() if run.is_closed else [run]
+    elif (started := starter.get()) and not started.is_shared:
+        stack = [it() for it in started.stack]
+    return next((it for it in stack if it and not it.is_closed), None)
 
 
 def possible_caller() -> Any:
     """As `caller`, but also the run that has started a shared thread."""
     run = current.get()
     if run is None and (started := starter.get()):
-        run = started.run()
+        run = started.stack[0]()
     return run if run and not run.is_closed else None
 
 
