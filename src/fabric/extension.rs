@@ -240,7 +240,10 @@ impl Fabric {
                 self.on_answers_listed(step, keeper, ask, listing);
             }
             ExtendedInput::KeptChecked(ask, lacks) => self.on_kept_checked(step, ask, lacks),
-            ExtendedInput::FetchedNotStored(id) => self.on_fetched_not_stored(now, id),
+            ExtendedInput::FetchedNotStored(id) => {
+                self.compare_at_next_use(id);
+                self.on_fetched_not_stored(now, id);
+            }
             ExtendedInput::ObservationUsed(id, at) => self.on_observation_used(step, id, at),
             ExtendedInput::HandOver(length) => self.hand_over(step, length),
         }

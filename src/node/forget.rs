@@ -134,22 +134,15 @@ struct Replacement {
 }
 
 impl Replacement {
-    /// For the latest answer of `me` to `id`. `None` if it needs no cutoff. With `may_overlap`, an
-    /// earlier run may still be under way on a machine that this one could not wait for.
-    fn find(
-        cassette: &Cassette,
-        me: NodeId,
-        id: ContentId,
-        may_overlap: bool,
-    ) -> Result<Option<Self>, CassetteError> {
+    /// For the latest answer of `me` to `id`. `None` if that is no result of a tool.
+    fn find(cassette: &Cassette, me: NodeId, id: ContentId) -> Result<Option<Self>, CassetteError> {
         let own = cassette.records_of(id)?.into_iter().filter(|it| it.producer == me);
         let Some(new) = own.max_by_key(|it| it.observed_at) else { return Ok(None) };
         let Some(trace) = &new.trace else { return Ok(None) };
         let Some(call) = trace.call() else { return Ok(None) };
         if call == id {
-            // It has no other keys, and observations of one question replace each other by its id.
-            let needs_cutoff = may_overlap || new.class != Class::Observed;
-            return Ok(needs_cutoff.then_some(Self { new, old: Vec::new() }));
+            // It has no other keys. But an earlier run may be under way on a member that is away.
+            return Ok(Some(Self { new, old: Vec::new() }));
         }
         let is_replaced = |old: &Record| {
             old.request != id
@@ -292,11 +285,7 @@ impl Node {
     /// of that question, and earlier results of the same call under any other key.
     pub(crate) async fn withdraw_replaced(&self, id: ContentId) -> Result<(), EvalError> {
         let (cassette, me) = (self.cassette().clone(), self.id());
-        #[cfg(feature = "bucket")]
-        let may_overlap = self.bucket().is_some();
-        #[cfg(not(feature = "bucket"))]
-        let may_overlap = false;
-        let find = move || Replacement::find(&cassette, me, id, may_overlap).map_err(ledger_error);
+        let find = move || Replacement::find(&cassette, me, id).map_err(ledger_error);
         let replacement = self.run_blocking(find).await?;
         if !self.is_in_fleet() {
             let all = replacement.iter().flat_map(|it| &it.old).map(answer_key).collect();

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::call::direct::Caller;
@@ -19,7 +20,7 @@ use super::question::{Answered, Question};
 use super::workspace::{Choice, Workspace};
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
 use crate::client::stream_reader::Source;
-use crate::error::{EvalError, Refusal};
+use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::Origin;
 use crate::id::ContentId;
 use crate::memo::dependency::Dependency;
@@ -32,7 +33,8 @@ use crate::request::AnswerFrom;
 use crate::stream::protocol::{Op, Outcome};
 
 const RAN_AGAIN: &str = "was given to a peer, and has run here as well; a peer finds no files, and \
-    must offer it with the same `max_age`, variables and inner tools";
+    must offer it with the same `max_age`, variables and inner tools, and keeps what only this \
+    node has forgotten";
 
 /// While this exists, members of the fleet can have a tool run here; see [`Tool::offer`].
 #[must_use = "dropping it withdraws the offer"]
@@ -57,7 +59,7 @@ where
         let key = tool_key(&self.asked(Encoded::new(&())?, true).await?.first.request);
         let (offer, host) = (random_name()?, self.host.clone());
         let nowhere = Workspace::new(format!("/nonexistent-{offer}").into()).chosen(Choice::Sealed);
-        let tool = Self { workspace: Arc::new(nowhere), ..self.with_job() };
+        let tool = Self { workspace: Arc::new(nowhere), ..self.with_job(Arc::default()) };
         host.call(calls::take_call(offer, key)).await?;
         let serve = async move {
             let mut serving = JoinSet::new();
@@ -85,8 +87,9 @@ where
             None => Some("the arguments have another type"),
             Some(arguments) => match self.answer_encoded(arguments).await {
                 Ok((.., Some(_))) => None,
+                Ok((reply, ..)) if reply.status.is_ok() => Some("its result cannot be cached"),
                 // The text of a tool's error may hold anything.
-                _ => Some("the tool failed, or its result cannot be cached"),
+                _ => Some("the tool failed"),
             },
         };
         let error = error.map(str::to_owned);
@@ -126,10 +129,27 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     }
 
     /// The same tool for a call that has got one of this node's jobs.
-    fn with_job(&self) -> Self {
+    fn with_job(&self, job: Arc<Notify>) -> Self {
         let mut tool = self.place(Place::Here);
-        tool.callers.has_job = true;
+        tool.callers.job = Some(job);
         tool
+    }
+
+    /// As `shared_answer`. Dropping `placing` frees the job.
+    async fn answer_in_job(
+        &self,
+        asked: &Asked,
+        placing: impl Sized,
+    ) -> Result<Answered, EvalError> {
+        let job = Arc::<Notify>::default();
+        let tool = self.with_job(Arc::clone(&job));
+        let mut answering = Box::pin(tool.shared_answer(asked));
+        tokio::select! {
+            biased;
+            answered = &mut answering => return answered,
+            () = job.notified() => drop(placing),
+        }
+        answering.await
     }
 
     async fn may_run_here(&self) -> Result<bool, EvalError> {
@@ -158,7 +178,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 
     /// As `shared_answer`, once a peer has computed the result or this node has a free job.
     pub(super) async fn placed_answer(&self, asked: &Asked) -> Result<Answered, NoAnswer> {
-        if self.callers.has_job && self.may_run_here().await? {
+        if self.callers.job.is_some() && self.may_run_here().await? {
             // It would wait for a job that its callers may have taken.
             return Ok(Box::pin(self.shared_answer(asked)).await?);
         }
@@ -174,7 +194,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
         let run = calls::run(session, self.place, request, false);
         // The job is taken for as long as this call lasts.
-        let mut placing = std::pin::pin!(host.call(run));
+        let mut placing = Box::pin(host.call(run));
         let turn = async {
             while host.operate(session, None, Op::Wait).await.is_ok_and(|it| it != Outcome::Done) {}
         };
@@ -192,15 +212,20 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     }
                     Some(answer.origin)
                 }
-                Err(error) if self.place != Place::Anywhere => {
-                    return Err(EvalError::from(error).into());
-                }
-                Err(_) => None,
+                Err(error) => match EvalError::from(error) {
+                    // The peer still uses an answer that this node has forgotten.
+                    EvalError::NotHeld { why: NotHeld::Retracted, .. } => {
+                        asked.missed.get_or_init(|| Reason::Unusable);
+                        None
+                    }
+                    _ if self.place == Place::Anywhere => None,
+                    error => return Err(error.into()),
+                },
             },
             () = turn => None,
         };
         let was_placed = asked.missed.get().is_some();
-        let (reply, origin, question) = self.with_job().shared_answer(asked).await?;
+        let (reply, origin, question) = self.answer_in_job(asked, placing).await?;
         if was_placed && origin == Origin::Computed {
             self.checked_identity()?.warn_once(RAN_AGAIN);
         }

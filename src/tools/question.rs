@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 
 use super::Tool;
 use super::nested::{DefinitionsByName, has_unchecked_calls};
@@ -134,8 +135,9 @@ pub(super) struct CallStack {
     innermost: Option<ContentId>,
     /// Set once a tool that the last of them has asked has dropped a call, or seen one fail.
     has_incomplete_answer: Arc<AtomicBool>,
-    /// Whether one of them was placed on this node, and so takes one of its jobs.
-    pub(super) has_job: bool,
+    /// Set if one of them was placed on this node, and so takes one of its jobs. Notifying it gives
+    /// the job back.
+    pub(super) job: Option<Arc<Notify>>,
 }
 
 impl CallStack {

@@ -15,6 +15,7 @@
 
 mod overtaken;
 mod record;
+mod suspension;
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -312,12 +313,19 @@ impl Run {
     /// Calls the function, and records its reply under the full question if that has further
     /// dependencies. Retracts the answer that it replaces.
     async fn evaluate(&self, records: bool) -> Result<(Reply, Recording), EvalError> {
-        let (mut reply, mut tracked) = self.call_function().await?;
+        let (called, has_slept) =
+            suspension::watch(&self.host, Box::pin(self.call_function())).await;
+        let (mut reply, mut tracked) = called?;
         if !records {
             return Ok((reply, Err(NotRecorded::Uncacheable("the policy forbids recording"))));
         }
         self.add_nested_calls(&mut tracked)?;
-        let new = match self.classify(&reply, &mut tracked) {
+        let new = if has_slept && self.class.is_memoised() {
+            Err(NotRecorded::ThisTime("it was suspended for longer than its `max_age`"))
+        } else {
+            self.classify(&reply, &mut tracked)
+        };
+        let new = match new {
             Ok(new) => new,
             Err(why) => {
                 tracing::info!(tool = self.name(), why = why.reason(), "a result is not cached");

@@ -58,7 +58,7 @@ pub(in crate::fabric) struct Observations {
     own_times: VecDeque<(ContentId, u64)>,
     /// The same for the observations of tools that were hits since this node started.
     used: BTreeMap<ContentId, u64>,
-    /// The members of whose logs a part came in segments.
+    /// The members of whose logs a part came in segments, or whose answer could not be fetched.
     summarized: BTreeSet<NodeId>,
 }
 
@@ -253,7 +253,14 @@ impl Fabric {
 
     /// Repeats fetches that brought no answer. Called with every heartbeat.
     pub(in crate::fabric) fn retry_observation_fetches(&mut self, step: &mut Step<'_>) {
-        self.observations.to_fetch.retain(|_, fetch| fetch.attempts < OBSERVATION_FETCH_ATTEMPTS);
+        let to_fetch = &mut self.observations.to_fetch;
+        let given_up = to_fetch.extract_if(.., |_, it| it.attempts >= OBSERVATION_FETCH_ATTEMPTS);
+        for ((id, member), _) in given_up.collect::<Vec<_>>() {
+            // It is heard, but does not respond. One that has refused would refuse again.
+            if self.is_being_asked(id, member) {
+                self.compare_at_next_use(id);
+            }
+        }
         let is_connected = |(_, member): &&(ContentId, NodeId)| self.is_connected_member(*member);
         let next =
             self.observations.to_fetch.keys().filter(is_connected).take(RETRIES_PER_HEARTBEAT);
@@ -262,16 +269,25 @@ impl Fabric {
         }
     }
 
-    /// Asks a member for its answer, unless it is not connected or is being asked already.
-    fn try_fetch(&mut self, step: &mut Step<'_>, id: ContentId, member: NodeId) {
+    /// For an answer that could not be fetched or stored.
+    pub(in crate::fabric) fn compare_at_next_use(&mut self, id: ContentId) {
+        self.observations.used.remove(&id);
+        self.observations.summarized.extend(self.holders.holders(id.fingerprint()));
+    }
+
+    fn is_being_asked(&self, id: ContentId, member: NodeId) -> bool {
         // A flight either awaits the member's response, or is downloading a large one from it.
         let is_asked = |flight: &Flight| {
             flight.question_id == id
                 && (flight.asks.values().any(|open_ask| open_ask.peer == member)
                     || flight.transfer().is_some_and(|transfer| transfer.primary == member))
         };
-        if !self.is_connected_member(member) || self.flights.values().any(|flight| is_asked(flight))
-        {
+        self.flights.values().any(|flight| is_asked(flight))
+    }
+
+    /// Asks a member for its answer, unless it is not connected or is being asked already.
+    fn try_fetch(&mut self, step: &mut Step<'_>, id: ContentId, member: NodeId) {
+        if !self.is_connected_member(member) || self.is_being_asked(id, member) {
             return;
         }
         let fetch = self.observations.to_fetch.entry((id, member)).or_default();

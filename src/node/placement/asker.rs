@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Ticket;
 use crate::error::{EvalError, LimitHit, Refusal};
@@ -323,6 +323,18 @@ impl Node {
         }
     }
 
+    /// Opens a session again once its tool is offered. The tool's process may have outlived the
+    /// peer's node, and go on with the run.
+    async fn rejoin(&self, peer: NodeId, name: ContentId, open: Option<Op>) -> bool {
+        let Some(open) = open else { return false };
+        let opening = async {
+            while self.call_peer(peer, name, open.clone()).await != Outcome::Done {
+                sleep(RECHECK_INTERVAL).await;
+            }
+        };
+        timeout(REJOIN_TIME, opening).await.is_ok()
+    }
+
     /// Ends when the peer has recorded the answer. `is_only` says that no other node may take over.
     async fn evaluate_on_peer(
         &self,
@@ -340,6 +352,7 @@ impl Node {
                 spawn(&node.inner.runtime, cancel);
             }
         }
+        let may_rejoin = is_only && request.program.engine == Engine::Tool;
         let is_shader = request.program.engine == Engine::Gpu;
         let request = self.lend_payloads(opened, peer, request).await.map_err(|it| (None, it))?;
         let request = PeerRequest::try_from(request).map_err(|error| (None, error.into()))?;
@@ -353,7 +366,9 @@ impl Node {
                 self.call_peer(peer, name, op).await
             }
         };
-        let setback = match call(Op::Open(request.into(), has_input)).await {
+        let open = Op::Open(request.into(), has_input);
+        let mut reopen = may_rejoin.then(|| open.clone());
+        let setback = match call(open).await {
             Outcome::Done => None,
             outcome @ Outcome::Busy => Some((Setback::Busy, outcome)),
             outcome @ Outcome::Lost => Some((Setback::Unreachable, outcome)),
@@ -370,6 +385,7 @@ impl Node {
                 Outcome::Pending => {}
                 Outcome::Answered(digest, limits) => return Ok((digest, limits)),
                 // A peer that does not know the session has restarted.
+                Outcome::Unknown if self.rejoin(peer, name, reopen.take()).await => {}
                 Outcome::Lost | Outcome::Unknown => {
                     return Err((Some(Setback::Lost), Outcome::Lost.into_error()));
                 }
@@ -404,6 +420,7 @@ async fn within<T>(limit: Option<Duration>, work: impl Future<Output = T>) -> Re
 /// While tasks wait, offers are renewed this often. An idle fleet exchanges none.
 pub(super) const OFFER_LIFETIME: Duration = Duration::from_secs(2);
 const MIN_LOOKUP_TIME: Duration = Duration::from_secs(2);
+const REJOIN_TIME: Duration = Duration::from_secs(5);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// In one report.
 const MAX_REFUSALS: usize = 16;

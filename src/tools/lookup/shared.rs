@@ -4,6 +4,9 @@
 //! If that run leaves no answer, those who waited start again, and one of them runs next. They stop
 //! taking turns when that only costs time: the tool is cheap to repeat, or cannot be cached.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use serde::Serialize;
 
 use super::usable::Verdict;
@@ -29,6 +32,9 @@ const MAX_FAILED_PAID_RUNS: usize = 4096;
 /// The same for its runs that have succeeded without one of their nested calls. Some tools do that
 /// each time, for example by racing two models.
 const MAX_INCOMPLETE_PAID_RUNS: usize = 8;
+
+/// A lookup that takes longer is taken to wait for a run.
+const MAX_WAIT_WITH_JOB: Duration = Duration::from_secs(1);
 
 /// The result of one walk along the chain.
 enum Found {
@@ -177,7 +183,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 is_resumed: self.is_resumed,
                 is_announced: false,
             };
-            let found = self.host.lookup_or_claim(question.request.clone(), terms).await;
+            let found = self.lookup_or_claim(&question, terms).await;
             let answer = match answer_or_turn(found)? {
                 Ok(answer) => answer,
                 Err(turn) => return self.miss(asked, question, not_before > 0, turn).await,
@@ -228,6 +234,25 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             };
         }
         Ok(Found::alone(replaceable.unwrap_or_else(|| asked.first.clone()), false))
+    }
+
+    /// A nested call that waits for another caller's run gives its job back. That run may need it.
+    async fn lookup_or_claim(
+        &self,
+        question: &Question,
+        terms: Terms,
+    ) -> Result<Lookup, EvalError> {
+        let mut lookup = pin!(self.host.lookup_or_claim(question.request.clone(), terms));
+        if let Some(job) = &self.callers.job
+            && question.request.options.parent.is_some()
+        {
+            tokio::select! {
+                biased;
+                found = &mut lookup => return found,
+                _ = self.host.sleep(MAX_WAIT_WITH_JOB) => job.notify_one(),
+            }
+        }
+        lookup.await
     }
 
     /// Ends a walk that has found no reply, unless c804c23 has recorded one.

@@ -11,6 +11,7 @@ mod paid;
 mod placed;
 mod planted;
 mod replaced;
+mod settling;
 #[cfg(feature = "wasm")]
 mod wasm;
 

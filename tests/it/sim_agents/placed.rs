@@ -66,3 +66,65 @@ fn a_nested_call_uses_the_job_of_its_caller() {
         });
     }
 }
+
+#[test]
+fn it_outlasts_the_background_node_of_the_peer() {
+    sim::fleet(2).daemons().seeds(3).run(async |fleet| {
+        let call = place_call(&fleet).await;
+        fleet.sleep(2 * SECOND).await;
+        fleet.kill_node(1);
+        assert!(call.join().await);
+        assert_eq!(fleet.evaluations("model"), 1);
+    });
+}
+
+#[test]
+fn it_runs_again_if_only_the_caller_has_forgotten_its_answer() {
+    sim::fleet(2).seeds(3).run(async |fleet| {
+        fleet.spawn(0, async |node: Host| {
+            let _offered = model(&node).offer().await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        fleet.sleep(10 * SECOND).await;
+        let place = Place::Node(fleet.id(0));
+        let agent = fleet.spawn(1, move |node: Host| async move {
+            let model = model(&node).place(place);
+            let first = model.call(&1).await.unwrap().value;
+            tokio::time::sleep(SECOND).await;
+            model.forget(&1).await.unwrap();
+            assert_ne!(model.call(&1).await.unwrap().value, first);
+        });
+        agent.join().await;
+    });
+}
+
+#[test]
+fn a_run_gets_the_jobs_of_those_who_wait_for_it() {
+    let test = sim::fleet(1).configure(|_, node| node.jobs(2)).time_limit(60 * SECOND);
+    test.seeds(1).run(async |fleet| {
+        let agent = fleet.spawn(0, async |node: Host| {
+            let model = model(&node);
+            let digest = move |_: Call, (): ()| {
+                let model = model.clone();
+                async move {
+                    tokio::time::sleep(SECOND / 2).await;
+                    Ok::<_, ToolError>(model.map(0..2).count().await)
+                }
+            };
+            let digest = node.tool("digest", 1, digest).pure().key(&());
+            let asked = digest.clone();
+            let answer = node.tool("answer", 1, move |call: Call, _: u32| {
+                let digest = asked.clone();
+                async move { Ok::<_, ToolError>(call.ask(&digest, &()).await?.value) }
+            });
+            let answer = answer.key(&());
+            let many = async {
+                tokio::time::sleep(SECOND / 4).await;
+                answer.map(0..4).all(async |result| result.is_ok()).await
+            };
+            let (one, are_all_answered) = tokio::join!(digest.call(&()), many);
+            one.is_ok() && are_all_answered
+        });
+        assert!(agent.join().await);
+    });
+}
