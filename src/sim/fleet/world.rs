@@ -5,6 +5,7 @@ mod checks;
 mod faults;
 mod idle;
 mod links;
+mod stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hash};
@@ -58,6 +59,7 @@ pub(super) struct World<'a> {
     /// Whether an [`Event::Scan`] is queued.
     will_scan: bool,
     idle: idle::Idle,
+    progress: stall::Progress,
     /// The planned faults, and then those of the test.
     episodes: Vec<Episode>,
     history: History,
@@ -137,6 +139,7 @@ impl<'a> World<'a> {
             runs: vec![None; ids.len() + 1],
             will_scan: false,
             idle: idle::Idle::default(),
+            progress: stall::Progress::default(),
             episodes: Vec::new(),
             history: History { nodes, ..History::default() },
             frames: None,
@@ -215,6 +218,7 @@ impl<'a> World<'a> {
             }
             self.trace.set_now(at);
             self.handle(event);
+            self.report_stall();
         }
     }
 
