@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt, Shared};
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -41,6 +42,9 @@ pub(crate) struct Parts {
 pub(crate) struct SteppedNode {
     driver: Driver,
     pub(crate) recorder: SteppedRecorder,
+    /// What serves each client, oldest first, which is the order in which they lose this node. A
+    /// runtime drops its tasks in an order that differs from one play to the next.
+    clients: Vec<Shared<BoxFuture<'static, ()>>>,
 }
 
 impl SteppedNode {
@@ -65,7 +69,7 @@ impl SteppedNode {
             settings.assemble(&identity, fleet, handle, evaluators, Handle::current(), events);
         let mut driver = settings.build_driver(node, signer, queue, durable)?;
         (driver.effects.outbox, driver.effects.verifier) = (Some(RefCell::default()), verifier);
-        Ok(Self { driver, recorder })
+        Ok(Self { driver, recorder, clients: Vec::new() })
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -116,8 +120,9 @@ impl SteppedNode {
     }
 
     /// Serves a client of the control socket.
-    pub(crate) fn accept(&self, client: DuplexStream) {
-        let node = self.node();
-        spawn(&node.runtime(), control::serve_in_memory(node.clone(), client));
+    pub(crate) fn accept(&mut self, client: DuplexStream) {
+        let serving = control::serve_in_memory(self.node().clone(), client).boxed().shared();
+        spawn(&self.node().runtime(), serving.clone());
+        self.clients.push(serving);
     }
 }

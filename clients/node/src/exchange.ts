@@ -290,8 +290,8 @@ export class Exchange {
     if (this.#claim || this.#isLost) this.#giveUp("a value was sent to it");
   }
 
-  /** The consumer has thrown into the stream. That is an ordinary way to end it, so no warning. */
-  noteThrow(): void {
+  /** Lets the function go on unrecorded, so that nobody waits for it. */
+  withdraw(): void {
     this.#hangUp();
     this.#isLost = false;
   }
@@ -347,6 +347,9 @@ export class Exchange {
   async forget(): Promise<boolean> {
     if (this.#parent?.isMemoised) {
       warnOnce(`a tool that forgets an answer of \`${this.#tool.name}\` is not cached`);
+    }
+    for (let run = this.#parent; run; run = run.#parent) {
+      if (run.question.withoutPolicy === this.question.withoutPolicy) run.withdraw();
     }
     this.#parent = undefined;
     const hasForgotten = await this.#forget();

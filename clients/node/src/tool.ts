@@ -60,7 +60,12 @@ function callable(definition: Definition): object {
   const methods = {
     options: (options: Options) => wrap(withOptions(definition, options)),
     sample: (sample: number) => wrap(withOptions(definition, { sample })),
-    forget: async (...args: unknown[]) => new Exchange(definition, args).forget(),
+    forget: async (...args: unknown[]) => {
+      const exchange = new Exchange(definition, args);
+      // The node waits for a run under way, whose consumer may be this very caller.
+      void producers.get(exchange.question.withoutPolicy)?.runAhead();
+      return exchange.forget();
+    },
   };
   if (definition.isStream) {
     return Object.assign((...args: unknown[]) => stream(definition, args), methods);
@@ -155,7 +160,8 @@ class Producer {
   throw(error: unknown): Promise<Step> {
     // The generator has gone past the item that the consumer has.
     if (this.#ahead.length > 0) throw error;
-    this.#exchange.noteThrow();
+    // That is an ordinary way to end a stream, so there is no warning.
+    this.#exchange.withdraw();
     return this.#step(() => this.#generator.throw(error));
   }
 

@@ -286,3 +286,15 @@ test("work that outlives its tool belongs to the one around that", async () => {
   const supervising = () => start().then(() => (open?.(), job));
   equal(await tool("supervise", supervising, { volatile: true, dir: "below" })(), true);
 });
+
+test("forget does not wait for a run that waits for it", async () => {
+  const options = { observed: true, version: 1, key: null };
+  const spelling = function* () {
+    yield "bad";
+  };
+  const spell = tool("spells badly", spelling, options);
+  for await (const item of spell()) deepEqual([item, await spell.forget()], ["bad", true]);
+  const regrets: Tool<[], boolean> = tool("regrets", () => regrets.forget(), options);
+  equal((await regrets.answer()).id, null);
+  match(String(await warnings()), /forgets an answer/);
+});

@@ -1,6 +1,7 @@
 """Generators, and wasm programs."""
 
 import asyncio
+import contextlib
 import dataclasses
 import threading
 from collections.abc import AsyncIterator, Generator, Iterator
@@ -208,3 +209,30 @@ def test_a_consumer_may_wait_for_a_task_that_reads_its_stream(monkeypatch):
 
     with pytest.warns(match="runs a second time"):
         assert asyncio.run(read()) == [["one"]]
+
+
+@pytest.mark.parametrize("policy", ["normal", "write-only"])
+def test_the_retry_of_a_dropped_stream_is_recorded(policy):
+    texts = ["1", "junk"]
+
+    @tool(observed=True, version=1, key=policy, policy=policy)
+    async def numbers():
+        yield texts.pop()
+
+    async def parse(stream):
+        with contextlib.suppress(ValueError):
+            return [int(it) async for it in stream()]
+
+    async def retry():
+        return [await parse(it) for it in (numbers, numbers, numbers.options(policy="replay"))]
+
+    assert asyncio.run(retry()) == [None, [1], [1]]
+
+
+def test_neither_a_replay_nor_forget_waits_for_the_stream_of_its_own_consumer():
+    replayed, forgotten = tokens("replayed"), tokens("forgotten")
+    assert next(replayed) and next(forgotten)
+    with pytest.raises(evalmesh.Missing):
+        list(tokens.options(policy="replay")("replayed"))
+    assert not tokens.forget("forgotten")
+    assert list(replayed) and list(forgotten)

@@ -249,6 +249,7 @@ impl Client {
         let (mut done, mut is_sent) = (Some(done), false);
         loop {
             let message = tokio::select! {
+                biased;
                 message = running.next() => message?,
                 Ok(outcome) = &mut evaluated, if done.is_none() && !is_sent => {
                     is_sent = true;

@@ -188,3 +188,17 @@ fn a_crash_ends_a_blocking_tool_that_waits() {
         assert_eq!((fleet.evaluations("outer"), fleet.evaluations("model")), (2, 2));
     });
 }
+
+#[test]
+fn a_seed_repeats_if_many_clients_lose_their_node() {
+    super::fleet(1, 5).daemons().run(async |fleet| {
+        let agents = [1, 2, 3, 4, 5].map(|prompt| {
+            fleet.spawn(0, move |node| async move { super::model(&node).call(&prompt).await })
+        });
+        fleet.sleep(super::SECOND).await;
+        fleet.kill_node(0);
+        for agent in agents {
+            assert!(agent.join().await.is_ok());
+        }
+    });
+}

@@ -106,10 +106,15 @@ class Exchange:
     def __enter__(self) -> "Self":
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self._hang_up()
+    def withdraw(self) -> None:
+        """Lets the function go on unrecorded, so that nobody waits for it."""
         if self._watch and (resumed := self._watch.end()):
             resumed.close()
+        self._hang_up()
+        self._is_lost = False
+
+    def __exit__(self, *_: object) -> None:
+        self.withdraw()
         self.is_closed = True
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True

@@ -16,6 +16,8 @@ from ._values import to_json
 
 # A consumer that keeps an item for so long is taken to wait for the second call.
 _STALLED_SECONDS = 5.0
+# So long may an event loop take to close a generator that its consumer has dropped.
+_CLOSING_SECONDS = 0.1
 _POLL_SECONDS = 0.01
 # Calls that differ only in these may wait for each other.
 _NOT_IN_QUESTION = ("policy", "dir", "max_age", "accept", "strict")
@@ -27,40 +29,63 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_by_question.clear)
 
 
+def _question(call: Exchange) -> str:
+    return to_json({k: v for k, v in call.request.items() if k not in _NOT_IN_QUESTION})
+
+
+def withdraw_own_runs(forgetting: Exchange) -> None:
+    """Gives up the runs that `forget` would wait for, and that cannot go on until it returns."""
+    question = _question(forgetting)
+    streams = [it._exchange for it in _by_question.get(question, ()) if it._mark in _consumed.get()]
+    for run in [*streams, *forgetting.stack()[1:]]:
+        if _question(run) == question:
+            run.withdraw()
+
+
 class Producing:
     """A call of a stream. It is entered while its generator exists."""
 
     def __init__(self, consumer: object, exchange: Exchange) -> None:
         """The consumer is a thread or a task."""
         self._consumer, self._exchange = consumer, exchange
-        request = exchange.request.items()
-        self._question = to_json({k: v for k, v in request if k not in _NOT_IN_QUESTION})
+        self._question = _question(exchange)
         self._paused_at: float | None = None
         self._mark = object()
 
     async def avoid_deadlock(self) -> None:
-        """Lets this call run by itself, unless the others of its question advance without it."""
-        if self._exchange.request.get("policy") == "disabled":
-            return
+        """Leaves either this call uncached, or another of its question that is waiting for it."""
+        request = self._exchange.request
+        policy = request.get("policy", "normal")
         for other in tuple(_by_question.get(self._question, ())):
-            if await self._is_awaited_by(other):
-                self._exchange.request["policy"] = "disabled"
-                if self._exchange.request["class"] == "observed":
-                    warn_once(
-                        f"the stream `{self._exchange.tool.name}` runs a second time, because its "
-                        "first consumer does not go on; read that to its end first"
-                    )
-                return
+            if policy == "disabled" or not await self._is_awaited_by(other):
+                continue
+            if policy in ("write-only", "replay") or "tape" in request:
+                other._exchange.withdraw()
+            else:
+                # Other callers may have items of the first run, and would fail with it.
+                policy = request["policy"] = "disabled"
+            if request["class"] == "observed" and policy != "replay":
+                warn_once(
+                    f"the stream `{request['name']}` runs a second time, and only one run is "
+                    "cached; close the first one, or read it to its end"
+                )
 
     async def _is_awaited_by(self, other: "Producing") -> bool:
-        if other._consumer == self._consumer:
+        first, since = other._exchange, other._paused_at
+        has_same_consumer = other._consumer == self._consumer
+        if not first.claim or not (has_same_consumer or other._mark in _consumed.get()):
+            return False
+        if since is None:
+            # It calls itself. The node lets it do that in another directory.
+            return has_same_consumer and first.request["dir"] == self._exchange.request["dir"]
+        if has_same_consumer and not first.tool.is_async_stream:
             return True
-        since = other._paused_at if other._mark in _consumed.get() else None
-        while since is not None and other._paused_at == since:
-            if time.monotonic() - since > _STALLED_SECONDS:
-                return True
+        patience = _CLOSING_SECONDS if has_same_consumer else _STALLED_SECONDS
+        for _ in range(int(patience / _POLL_SECONDS)):
             await self._exchange.sleep(_POLL_SECONDS)
-        return False
+            if other._paused_at != since:
+                return False
+        return True
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
@@ -72,7 +97,9 @@ class Producing:
             self._paused_at = None
 
     def __enter__(self) -> None:
-        if self._exchange.is_memoised and self._exchange.claim:
+        # Nobody waits for the runs of other policies.
+        is_shared = self._exchange.request.get("policy", "normal") in ("normal", "once")
+        if is_shared and self._exchange.is_memoised and self._exchange.claim:
             _by_question.setdefault(self._question, []).append(self)
             _consumed.set((*_consumed.get(), self._mark))
 

@@ -16,7 +16,7 @@ from ._definition import NO_KEY, Answer, Definition, Options
 from ._errors import Error
 from ._exchange import Exchange
 from ._http import finish
-from ._producing import Producing
+from ._producing import Producing, withdraw_own_runs
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -214,7 +214,9 @@ def _async_generator(tool: Definition, begin: Callable[[], None]) -> Any:
 
 
 def _forget(tool: Definition, /, *args: Any, **kwargs: Any) -> bool:
-    return finish(Exchange(tool, args, kwargs, blocking=True).forget())
+    exchange = Exchange(tool, args, kwargs, blocking=True)
+    withdraw_own_runs(exchange)
+    return finish(exchange.forget())
 
 
 def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
