@@ -563,6 +563,11 @@ impl Host {
         silence::sleep(&self.inner.runtime, duration).await
     }
 
+    /// The runtime of the node, or of the connection to it.
+    pub(crate) fn own_runtime(&self) -> &Handle {
+        &self.inner.runtime
+    }
+
     /// The async runtime of the caller, because its tools may need it, else that of the node.
     pub(crate) fn runtime(&self) -> Handle {
         Handle::try_current().unwrap_or_else(|_| self.inner.runtime.clone())

@@ -68,6 +68,10 @@ impl Tracked {
         !self.all.is_empty() && (self.has_used_call || !self.has_direct_calls)
     }
 
+    pub(super) fn has_asked(&self) -> bool {
+        !self.used.answers.is_empty() || self.has_unknown_inputs
+    }
+
     /// Ends a call. One that outlives its tool finds the count reset.
     pub(super) fn finish(&mut self) {
         self.unfinished = self.unfinished.saturating_sub(1);

@@ -3,7 +3,8 @@
 //! They are kept in a spool of the run's own, which its caller reads directly. If the tool runs for
 //! other callers too, they are also sent to the node. In the end they are part of the reply.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::client::Host;
@@ -36,6 +37,30 @@ pub(super) enum Audience {
     /// Its result could not be recorded if it ended now.
     ThisMachine,
     Fleet,
+}
+
+/// The tools of other programs whose last run has turned out not to hold for every caller. Those
+/// cannot take back items, so they get none of the next run before its end.
+#[derive(Default)]
+pub(super) struct Unshared(Mutex<BTreeSet<String>>);
+
+impl Unshared {
+    pub(super) fn of(host: &Host) -> Arc<Self> {
+        host.tool_definitions().get()
+    }
+
+    pub(super) fn has(&self, tool: &str) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(tool)
+    }
+
+    pub(super) fn set(&self, tool: &str, is_unshared: bool) {
+        let mut tools = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_unshared {
+            tools.insert(tool.to_owned());
+        } else {
+            tools.remove(tool);
+        }
+    }
 }
 
 /// Sends a tool's items to the node that has granted the claim to `id`, for as long as they have an

@@ -36,7 +36,7 @@ use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
 use super::function::Function;
 use super::identity::Identity;
-use super::items::Audience;
+use super::items::{Audience, Unshared};
 use super::nested::has_unchecked_calls;
 use super::question::{CallStack, Question};
 use super::tape::{Entry, Heading, Tape};
@@ -475,6 +475,10 @@ impl Run {
             reply = running => reply,
             never = items::forward(&self.host, id, &live, audience), if self.has_claim => never,
         }?;
+        if self.workspace.is_foreign() && self.watcher.is_some() && reply.status.is_ok() {
+            let tracked = tracked();
+            Unshared::of(&self.host).set(self.name(), tracked.is_volatile || tracked.has_asked());
+        }
         add_items(&mut reply, live.change(Spool::items));
         Ok(reply)
     }
@@ -483,9 +487,9 @@ impl Run {
         let known = &self.question.fingerprints;
         let is_in_question = tracked.all.iter().all(|(input, it)| known.get(input) == Some(it));
         // For a caller who comes later, the answer of a nested call may have expired or changed.
-        let has_asked = !tracked.used.answers.is_empty() || tracked.has_unknown_inputs;
+        let may_differ = tracked.has_asked() || Unshared::of(&self.host).has(self.name());
         let has_read = tracked.has_inputs();
-        if !is_in_question || has_asked {
+        if !is_in_question || may_differ {
             Audience::Nobody
         } else if tracked.is_volatile || !(self.records_without_dependencies || has_read) {
             Audience::ThisMachine

@@ -10,6 +10,7 @@ import { isDeepStrictEqual } from "node:util";
 import { NOTICE_MILLIS, noteAbandoned, takeAbandoned } from "./abandoned.js";
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
 import { type Answer, type Definition, type Options, tapeOf } from "./definition.js";
+import { Delivered } from "./delivered.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
 import { Unresponsive } from "./liveness.js";
 import { callHeader, secrets } from "./models.js";
@@ -69,10 +70,7 @@ export class Exchange {
   /** The same call on the next node, made while the function still ran. */
   #resumed?: Promise<Response | undefined>;
   #claim?: { address: Address; id: string };
-  /** The cached items that the caller has got. */
-  readonly #given: unknown[] = [];
-  /** Those of them that the node will send again, the next one last. */
-  #repeated: unknown[] = [];
+  readonly delivered: Delivered;
   #isVolatile = false;
   /** Whether the claim ended during the run: the node exited, or another caller was faster. */
   #isLost = false;
@@ -83,6 +81,8 @@ export class Exchange {
   readonly #openChildren = new Set<Exchange>();
   /** How many reads of files have not given the function their outcome. */
   #openReads = 0;
+  /** Ends when the node knows of all reads so far. */
+  #told: Promise<unknown> = Promise.resolve();
   #stopWatching?: () => void;
   /** What another node must be told if this one is lost. */
   readonly #reads: [Read, Promise<Outcome>][] = [];
@@ -91,6 +91,7 @@ export class Exchange {
 
   constructor(tool: Definition, args: unknown[]) {
     [this.#tool, this.#args] = [tool, args];
+    this.delivered = new Delivered(tool.name);
     if (spoilOtherCopies()) {
       warnOnce(
         `the caller of \`${tool.name}\` is not cached, because it uses another copy of the ` +
@@ -180,7 +181,7 @@ export class Exchange {
   /** Like `lookUp`, with the key of version 0.1. A miss keeps the claim. */
   async #lookUpFormer(): Promise<Found> {
     const request = this.#former ? undefined : this.question.former();
-    if (!request) return undefined;
+    if (!request || this.delivered.items.length > 0) return undefined;
     const response = this.#response;
     const claim = this.#claim;
     this.#former = request;
@@ -217,13 +218,15 @@ export class Exchange {
       event = await this.#event();
       if (isRetry && event.name === "item") {
         this.#hangUp();
+        this.delivered.rewind();
         await setTimeout(NOTICE_MILLIS);
         event = await this.#event();
       }
     } catch (error) {
       const wasConnected = this.#response !== undefined;
       this.#hangUp();
-      if (!hasKind(error, "unavailable") || this.#given.length > 0) throw error;
+      if (!hasKind(error, "unavailable")) throw error;
+      this.delivered.rewind();
       if (retries > 0 && wasConnected && !(error instanceof Unresponsive)) {
         if (this.#isPaid) await setTimeout(HEAD_START_MILLIS);
         return this.#lookUp(retries - 1);
@@ -237,7 +240,7 @@ export class Exchange {
     }
     if (event.name === "end") this.answer = this.#answerOf(event.data as End);
     if (event.name !== "item") return undefined;
-    this.#given.push(event.data);
+    this.delivered.items.push(event.data);
     return { item: decode(event.data) };
   }
 
@@ -281,6 +284,8 @@ export class Exchange {
     const json = this.#encode(item);
     if (json === undefined) return () => item;
     this.#items.push(json);
+    // The inputs of an item decide who may see it.
+    await this.#told;
     await this.#tell("items", `{"items":[${json}]}`);
     return () => decode(JSON.parse(json));
   }
@@ -463,18 +468,9 @@ export class Exchange {
         this.#hangUp();
       }
       if (name === "error") throw errorOf(data);
-      if (name === "item" && isDeepStrictEqual(this.#repeated.slice(-1), [data])) {
-        this.#repeated.pop();
-        continue;
-      }
-      const isOtherRun = name !== "env" && this.#repeated.length > 0;
-      if (isOtherRun || (["restart", "claim"].includes(name) && this.#given.length > 0)) {
-        const message = `the producer of the stream \`${this.#tool.name}\` has failed`;
-        throw new EvalmeshError("node", message);
-      }
+      if (this.delivered.skips(name, data)) continue;
       if (name === "env") {
         (data as { names: string[] }).names.forEach((it) => this.#tool.variables.add(it));
-        this.#repeated = [...this.#given].reverse();
       } else if (name === "claim") {
         this.#claim = { address: response.address, id: (data as { claim: string }).claim };
       } else if (name === "end" && this.#made) {
@@ -508,6 +504,7 @@ export class Exchange {
       this.timing.endWait(read);
     });
     this.#reads.push([read, outcome]);
+    this.#told = this.#told.then(() => outcome).catch(() => undefined);
     return outcome;
   }
 

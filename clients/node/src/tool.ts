@@ -5,6 +5,7 @@ import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./d
 import { define, keysOf, withOptions } from "./definition.js";
 import { Exchange } from "./exchange.js";
 import { unwatched } from "./timeouts.js";
+import { encodeResult } from "./values.js";
 import { tools } from "./walk.js";
 
 interface Methods<A extends unknown[]> {
@@ -192,11 +193,15 @@ class Producer {
       if (this.#isOver) return { done: true, value: undefined };
       const { done, value } = await exchange.running(resume);
       if (!done) {
+        const encoded = (): unknown => JSON.parse(encodeResult(value).json);
+        const isRepeated = exchange.delivered.isRepeated(encoded);
         const copy = await exchange.emit(value);
+        if (isRepeated) return advance();
         // The generator may change the item before the consumer gets it.
         return { value: this.#runsAhead ? copy() : value };
       }
       this.#isOver = true;
+      exchange.delivered.end();
       return { done, value: (await exchange.commit(value)).value };
     };
     const step = unwatched(() => this.#last.then(advance));

@@ -108,8 +108,34 @@ def test_another_caller_gets_the_items_while_they_are_made(finishes):
             assert [first, *producer] == follower.result()
         else:
             producer.close()
-            assert isinstance(follower.exception(), evalmesh.Error)
-    assert ran == [text]
+            assert follower.result() == [Token(it) for it in text]
+    assert ran == [text] * (1 if finishes else 2)
+
+
+def test_a_caller_never_gets_the_items_of_two_different_runs():
+    words, has_item = ["fourth", "third", "second", "first"], threading.Event()
+
+    @tool(observed=True, version=1, key=None)
+    def varying(call):
+        yield words.pop()
+        call.now()
+
+    def follow():
+        return [has_item.set() or it for it in varying()]
+
+    with ThreadPoolExecutor() as pool:
+        producer = varying()
+        assert next(producer) == "first"
+        follower = pool.submit(follow)
+        assert has_item.wait(60) and not list(producer)
+        assert "has other items" in str(follower.exception())
+
+        has_item.clear()
+        producer = varying()
+        assert next(producer) == "third"
+        follower = pool.submit(follow)
+        was_shown = has_item.wait(1)
+        assert (list(producer), was_shown, follower.result()) == ([], False, ["fourth"])
 
 
 def test_async_generators_have_inputs_and_nested_tools():

@@ -3,31 +3,44 @@
 //! An answer is dated at the end of its run. What the tool has read before a long sleep would
 //! therefore pass for new.
 
-use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::client::Host;
-use crate::node::unix_micros;
+use crate::node::{Pending, unix_micros};
 
 /// A busy machine can make a timer this late.
 const MIN_SUSPENSION: Duration = Duration::from_secs(20);
+
+/// Measures the pauses between its beats on the wall clock, which goes on during a sleep.
+struct Pulse {
+    last: AtomicU64,
+    longest: AtomicU64,
+}
+
+impl Pulse {
+    /// Returns the longest pause so far.
+    fn beat(&self) -> Duration {
+        let now = unix_micros();
+        // The pause is noted first, so that a beat on another thread cannot miss it.
+        self.longest.fetch_max(now.saturating_sub(self.last.load(SeqCst)), SeqCst);
+        self.last.store(now, SeqCst);
+        Duration::from_micros(self.longest.load(SeqCst))
+    }
+}
 
 /// Awaits a run. Also returns whether this process has stood still for longer than `max_age`.
 pub(super) async fn watch<T>(host: &Host, run: impl Future<Output = T>) -> (T, bool) {
     let Some(max_age) = host.age_limit() else { return (run.await, false) };
     let limit = max_age.max(MIN_SUSPENSION);
-    let (mut run, mut has_slept) = (pin!(run), false);
-    loop {
-        // The wall clock, since that of timers may stop with the machine.
-        let before = unix_micros();
-        let ended = tokio::select! {
-            biased;
-            output = &mut run => Some(output),
-            true = host.sleep((limit / 4).min(Duration::from_mins(1))) => None,
-        };
-        has_slept |= Duration::from_micros(unix_micros().saturating_sub(before)) > limit;
-        if let Some(output) = ended {
-            return (output, has_slept);
+    let pulse = Arc::new(Pulse { last: unix_micros().into(), longest: 0.into() });
+    let shared = Arc::clone(&pulse);
+    // A tool may block the runtime of its caller.
+    let _beating = Pending::spawn(host.own_runtime(), async move {
+        while shared.beat() <= limit {
+            tokio::time::sleep((limit / 4).min(Duration::from_mins(1))).await;
         }
-    }
+    });
+    (run.await, pulse.beat() > limit)
 }

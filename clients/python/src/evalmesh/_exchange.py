@@ -5,6 +5,7 @@ Invariant: once the function has run, its caller gets the result, whatever becom
 
 import contextlib
 import contextvars
+import json
 import os
 import sys
 import time
@@ -25,6 +26,7 @@ from . import (
 )
 from ._call import Call, read_locally
 from ._definition import Answer, Definition, Misfit
+from ._delivered import Delivered
 from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
 from ._http import Connection, finish
 from ._pending import Pending
@@ -63,9 +65,7 @@ class Exchange:
     def _begin(self) -> None:
         tool, args, kwargs, blocking = self.tool, self._args, self._kwargs, self._blocking
         self.is_memoised = tool.identity.given.is_memoised
-        # The cached items that the caller has got, and those of them that the node will send again.
-        self._given: list[Any] = []
-        self._repeated: list[Any] = []
+        self._delivered = Delivered(tool.name)
         self.pending = Pending()
         self._parent: Exchange | None = _runs.parent()
         try:
@@ -189,16 +189,12 @@ class Exchange:
                 await self._response.drain()
                 self._claim = None
                 self._hang_up()
+            if self._delivered.skips(name, data):
+                continue
             if name == "env":
                 self.tool.variables.update(data["names"])
-                self._repeated = self._given[::-1]
             elif name == "error":
                 raise from_json(data)
-            elif name == "item" and self._repeated[-1:] == [data]:
-                self._repeated.pop()
-                continue
-            elif self._repeated or (name == "restart" and self._given):
-                raise Error(f"the producer of the stream `{self.tool.name}` has failed")
             elif name == "claim" and self._response:
                 self._claim = (self._response.address, data["claim"])
             elif name == "end" and self._made:
@@ -267,7 +263,7 @@ class Exchange:
         except Misfit as error:
             self._hang_up()
             policy = self.request.get("policy", "normal")
-            if self._given:
+            if self._delivered.items:
                 raise
             if policy in ("replay", "once"):
                 raise Missing(str(error), "missing") from error
@@ -283,7 +279,7 @@ class Exchange:
 
     async def _look_up_former(self) -> list[Any] | None:
         """Like `look_up`, with the key of version 0.1. A miss is `None`, and keeps the claim."""
-        if not (former := self._former_request()):
+        if self._delivered.items or not (former := self._former_request()):
             return None
         request, response, claim, parent = self.request, self._response, self._claim, self._parent
         # It has no parent, since a nested call that fails keeps that from being cached.
@@ -313,13 +309,13 @@ class Exchange:
                 name, data = await self._event()
                 if is_retry and name == "item":
                     self._hang_up()
+                    self._delivered.rewind()
                     await self.sleep(_abandoned.NOTICE_SECONDS)
                     name, data = await self._event()
             except Unavailable as error:
                 was_connected = self._response is not None
                 self._hang_up()
-                if self._given:
-                    raise
+                self._delivered.rewind()
                 if retries and was_connected and not isinstance(error, Unresponsive):
                     if self._is_paid():
                         await self.sleep(_resume.HEAD_START_SECONDS)
@@ -330,10 +326,8 @@ class Exchange:
                 break
             if name == "item":
                 item = self.tool.decode(data, is_item=True)
-                self._given.append(data)
+                self._delivered.items.append(data)
                 return [item]
-            if name == "claim" and self._given:
-                raise Error(f"the producer of the stream `{self.tool.name}` has failed")
             if name == "end":
                 self.answer = self._answer_of(data)
             break
@@ -467,8 +461,11 @@ class Exchange:
             raise TypeError("it has the path of this checkout, and others share its key")
         return data
 
-    async def emit(self, item: Any) -> None:
-        """Records an item."""
+    async def emit(self, item: Any) -> bool:
+        """Records an item. Returns whether the caller lacks it."""
+        is_repeated = bool(self._delivered.due) and self._delivered.is_repeated(
+            json.loads(to_json(self.tool.encode(item, is_item=True)))
+        )
         if self._claim or self._is_lost:
             try:
                 data = await self._encode(item, is_item=True)
@@ -477,9 +474,11 @@ class Exchange:
             else:
                 self._items.append(data)
                 await self._tell("items", {"items": [data]}, self._blocking)
+        return not is_repeated
 
     async def commit(self, value: Any) -> Answer[Any]:
         """Records the result. If another caller was faster, its result counts."""
+        self._delivered.end()
         end = None
         # The caller of a plain function waits, so a change is the function's own.
         was_suspended = self.tool.is_async or self.tool.is_stream

@@ -288,7 +288,8 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
                         item = resume(given)
                 except StopIteration as stop:
                     return finish(exchange.commit(stop.value)).value
-                finish(exchange.emit(item))
+                if not finish(exchange.emit(item)):
+                    continue
                 try:
                     with producing.paused():
                         resume, given = generator.send, (yield item)
@@ -319,7 +320,8 @@ async def _stream_async(
                     except StopAsyncIteration:
                         await exchange.commit(None)
                         return
-                    await exchange.emit(item)
+                    if not await exchange.emit(item):
+                        continue
                     try:
                         with producing.paused():
                             resume, given = generator.asend, (yield item)

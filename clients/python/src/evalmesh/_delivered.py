@@ -1,0 +1,46 @@
+"""The items that the caller of a stream has got from the node.
+
+They cannot be taken back. Whatever takes the place of their run must begin with the same ones.
+"""
+
+from typing import Any
+
+from ._errors import Error
+
+
+class Delivered:
+    def __init__(self, tool: str) -> None:
+        self._tool = tool
+        self.items: list[Any] = []
+        self.due: list[Any] = []
+        """Those that must come again, the next one last."""
+
+    def rewind(self) -> None:
+        self.due = self.items[::-1]
+
+    def is_repeated(self, item: Any) -> bool:
+        """Whether the caller has this item already. Raises if it has got another in its place."""
+        if not self.due:
+            return False
+        if self.due.pop() != item:
+            raise self.mismatch()
+        return True
+
+    def skips(self, name: str, data: Any) -> bool:
+        """Follows an event of the node. Returns whether it is an item that the caller has."""
+        if name in ("env", "restart", "claim"):
+            self.rewind()
+        if name == "end" and self.due:
+            raise self.mismatch()
+        return name == "item" and self.is_repeated(data)
+
+    def end(self) -> None:
+        if self.due:
+            raise self.mismatch()
+        self.items = []
+
+    def mismatch(self) -> Error:
+        return Error(
+            f"the producer of the stream `{self._tool}` has failed, or its result does not hold "
+            "for this caller, and the next run has other items; call it again"
+        )
