@@ -563,7 +563,7 @@ impl Host {
         silence::sleep(&self.inner.runtime, duration).await
     }
 
-    /// The runtime of the node, or of the connection to it.
+    /// The runtime of the node, or the one that has opened this handle.
     pub(crate) fn own_runtime(&self) -> &Handle {
         &self.inner.runtime
     }

@@ -18,7 +18,7 @@ use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::{Done, Evaluated, Evaluator, Job};
 use crate::id::ContentId;
-use crate::request::{Engine, Request, Terms};
+use crate::request::{Accept, Engine, Request, Terms};
 use crate::simulated::Statics;
 
 /// The caller's function. Gets the standard input of the request, and a callback for the result.
@@ -74,8 +74,8 @@ struct Offers {
 /// The offers for one question.
 #[derive(Default)]
 struct Callers {
-    /// By offer number, so the oldest is first.
-    functions: BTreeMap<u64, ToolFn>,
+    /// By offer number, so the oldest is first. Each has its caller's `accept`.
+    functions: BTreeMap<u64, (Option<Accept>, ToolFn)>,
     /// The newest offer when a run last ended. The callers up to it have most likely got the
     /// outcome of that run, and are about to withdraw.
     served_up_to: u64,
@@ -83,10 +83,13 @@ struct Callers {
 
 impl Callers {
     /// The oldest offer whose caller still waits. One who has left would cancel the run for all.
-    fn take_next(&mut self) -> Option<ToolFn> {
-        let waiting = self.functions.range(self.served_up_to + 1..).next();
-        let number = *waiting.or_else(|| self.functions.last_key_value())?.0;
-        self.functions.remove(&number)
+    /// Those with another `accept` than the run come last, since they may be waiting for a peer.
+    fn take_next(&mut self, accept: Option<&Accept>) -> Option<ToolFn> {
+        let mut waiting = self.functions.range(self.served_up_to + 1..);
+        let fitting = waiting.clone().find(|(_, (own, _))| own.as_ref() == accept);
+        let chosen = fitting.or_else(|| waiting.next());
+        let number = *chosen.or_else(|| self.functions.last_key_value())?.0;
+        self.functions.remove(&number).map(|(_, function)| function)
     }
 }
 
@@ -103,11 +106,11 @@ impl ToolCalls {
         self.offers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn offer(&self, id: ContentId, run: ToolFn) -> Offer {
+    fn offer(&self, id: ContentId, accept: Option<Accept>, run: ToolFn) -> Offer {
         let mut offers = self.offers();
         offers.last_number += 1;
         let number = offers.last_number;
-        offers.by_question.entry(id).or_default().functions.insert(number, run);
+        offers.by_question.entry(id).or_default().functions.insert(number, (accept, run));
         Offer { calls: self.clone(), id, number }
     }
 
@@ -149,7 +152,8 @@ impl Evaluator for ToolCalls {
 
     /// Runs the oldest offer for the question. If all were withdrawn, the claim is abandoned.
     fn start(&self, job: Job, done: Done) {
-        let run = self.offers().by_question.get_mut(&job.id).and_then(Callers::take_next);
+        let accept = job.request.options.accept.as_ref();
+        let run = self.offers().by_question.get_mut(&job.id).and_then(|it| it.take_next(accept));
         let (calls, id) = (self.clone(), job.id);
         let done = CancelOnDrop(Some(Box::new(move |result| {
             calls.end_run(id);
@@ -216,7 +220,8 @@ impl Node {
     ) -> Result<Answer, EvalError> {
         let resolved = Arc::new(self.resolve(request, 0).await?);
         let id = self.id_of(&resolved).await?;
-        let _offer = self.inner.evaluators.tools.offer(id, Box::new(run));
+        let accept = resolved.request.options.accept.clone();
+        let _offer = self.inner.evaluators.tools.offer(id, accept, Box::new(run));
         self.answer_on_terms(id, resolved, terms).await
     }
 }

@@ -71,6 +71,8 @@ const MAX_NESTED_IN_RECORD: usize = 6000;
 
 pub(super) const OLDER_NODE: &str = "is refreshed or forgotten on a node of an earlier release, \
     so an older answer may come back; restart the node with this release";
+const STOOD_STILL: &str = "has stood still for longer than its `max_age`, so that run is not \
+    cached; if the machine has not slept, use `blocking_tool` for what blocks the runtime";
 const UNKNOWN_TOOL: &str = "which is defined while it runs or belongs to another node, so its \
     answer is not reused; define both tools beforehand, on one node, with any relative directory";
 const AMBIGUOUS_TOOL: &str = "and several different tools have that name, so its answers are not \
@@ -321,6 +323,9 @@ impl Run {
         }
         self.add_nested_calls(&mut tracked)?;
         let new = if has_slept && self.class.is_memoised() {
+            if let Some(identity) = &self.identity {
+                identity.warn_once(STOOD_STILL);
+            }
             Err(NotRecorded::ThisTime("it was suspended for longer than its `max_age`"))
         } else {
             self.classify(&reply, &mut tracked)
@@ -492,7 +497,8 @@ impl Run {
         if !is_in_question || may_differ {
             Audience::Nobody
         } else if tracked.is_volatile || !(self.records_without_dependencies || has_read) {
-            Audience::ThisMachine
+            // Those who join would run the tool too, and other programs cannot take back items.
+            if self.workspace.is_foreign() { Audience::Nobody } else { Audience::ThisMachine }
         } else {
             Audience::Fleet
         }

@@ -41,7 +41,7 @@ export class Delivered {
   #mismatch(): Error {
     const message =
       `the producer of the stream \`${this.tool}\` has failed, or its result does not hold for ` +
-      "this caller, and the next run has other items; call it again";
+      "this caller, who has some of its items; call it again";
     return new EvalmeshError("node", message);
   }
 }

@@ -91,7 +91,7 @@ const TAKES_NO_VALUE = "a cached or shared stream takes no value; make its tool 
 /** The streams that this process is producing, by their questions. */
 const producers = new Map<string, Producer>();
 
-/** Ends the streams that their consumers have dropped without `return`. Others may wait for them. */
+/** Ends the streams that were dropped without `return`. Others may wait for them. */
 const dropped = new FinalizationRegistry<Producer>((producer) => producer.abandon());
 
 async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<unknown, unknown> {
@@ -109,6 +109,8 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
       exchange.setAwaited(true);
     }
     if (exchange.answer) return exchange.answer.value;
+    // An observation would be paid for, and then hardly begin with the same items.
+    if (definition.isObserved) exchange.delivered.end();
     producers.set(request, (producer = new Producer(exchange)));
     dropped.register(consumer, producer, consumer);
     for (let step = producer.next(undefined); ;) {

@@ -108,12 +108,30 @@ def test_another_caller_gets_the_items_while_they_are_made(finishes):
             assert [first, *producer] == follower.result()
         else:
             producer.close()
-            assert follower.result() == [Token(it) for it in text]
-    assert ran == [text] * (1 if finishes else 2)
+            assert isinstance(follower.exception(), evalmesh.Error)
+    assert ran == [text]
+
+
+@pytest.mark.parametrize("second", ["ab", "xb"])
+def test_another_caller_takes_over_a_stream_that_is_not_observed(second):
+    texts, has_item = [second, "ab"], threading.Event()
+
+    @tool(pure=True, version=1, key=second)
+    def spelled():
+        yield from texts.pop()
+
+    with ThreadPoolExecutor() as pool, contextlib.closing(spelled()) as producer:
+        next(producer)
+        follower = pool.submit(lambda: [has_item.set() or it for it in spelled()])
+        assert has_item.wait(60)
+    if second == "ab":
+        assert follower.result() == ["a", "b"]
+    else:
+        assert isinstance(follower.exception(), evalmesh.Error)
 
 
 def test_a_caller_never_gets_the_items_of_two_different_runs():
-    words, has_item = ["fourth", "third", "second", "first"], threading.Event()
+    words, has_item = ["third", "second", "first"], threading.Event()
 
     @tool(observed=True, version=1, key=None)
     def varying(call):
@@ -128,14 +146,14 @@ def test_a_caller_never_gets_the_items_of_two_different_runs():
         assert next(producer) == "first"
         follower = pool.submit(follow)
         assert has_item.wait(60) and not list(producer)
-        assert "has other items" in str(follower.exception())
+        assert "call it again" in str(follower.exception())
 
         has_item.clear()
         producer = varying()
-        assert next(producer) == "third"
+        assert next(producer) == "second"
         follower = pool.submit(follow)
         was_shown = has_item.wait(1)
-        assert (list(producer), was_shown, follower.result()) == ([], False, ["fourth"])
+        assert (list(producer), was_shown, follower.result()) == ([], False, ["third"])
 
 
 def test_async_generators_have_inputs_and_nested_tools():

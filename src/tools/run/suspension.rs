@@ -36,7 +36,7 @@ pub(super) async fn watch<T>(host: &Host, run: impl Future<Output = T>) -> (T, b
     let limit = max_age.max(MIN_SUSPENSION);
     let pulse = Arc::new(Pulse { last: unix_micros().into(), longest: 0.into() });
     let shared = Arc::clone(&pulse);
-    // A tool may block the runtime of its caller.
+    // In a task of its own, since the tool may block its thread.
     let _beating = Pending::spawn(host.own_runtime(), async move {
         while shared.beat() <= limit {
             tokio::time::sleep((limit / 4).min(Duration::from_mins(1))).await;

@@ -81,3 +81,25 @@ fn one_wary_caller_does_not_make_all_others_pay() {
         });
     }
 }
+
+#[test]
+fn a_wary_caller_does_not_start_the_function_of_one_who_waits() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        let mut agents = Vec::new();
+        for (number, index) in [0, 1, 1].into_iter().enumerate() {
+            fleet.sleep(SECOND).await;
+            agents.push(fleet.spawn(index, move |node: Host| async move {
+                let slow = move |_: Call, (): ()| async move {
+                    tokio::time::sleep(10 * SECOND).await;
+                    Ok(number)
+                };
+                let tool: Paid = node.tool("slow", 1, slow).observed().key(&());
+                let tool = if number == 2 { tool.accept(own()) } else { tool };
+                tool.call(&()).await.expect("an answer").value
+            }));
+        }
+        for (agent, payer) in agents.into_iter().zip([0, 0, 2]) {
+            assert_eq!(agent.join().await, payer);
+        }
+    });
+}

@@ -34,6 +34,11 @@ class Delivered:
             raise self.mismatch()
         return name == "item" and self.is_repeated(data)
 
+    def begin_run(self, is_observed: bool) -> None:
+        """An observation would be paid for, and then hardly begin with the same items."""
+        if is_observed:
+            self.end()
+
     def end(self) -> None:
         if self.due:
             raise self.mismatch()
@@ -42,5 +47,5 @@ class Delivered:
     def mismatch(self) -> Error:
         return Error(
             f"the producer of the stream `{self._tool}` has failed, or its result does not hold "
-            "for this caller, and the next run has other items; call it again"
+            "for this caller, who has some of its items; call it again"
         )

@@ -358,6 +358,7 @@ class Exchange:
 
     def start(self) -> Any:
         """Calls the function."""
+        self._delivered.begin_run(is_observed=self.request["class"] == "observed")
         if (self._claim or self._snapshot) and self._has_other_arguments():
             self._give_up(TypeError(_CHANGED))
             self._args, self._kwargs = self._snapshot or (self._args, self._kwargs)
