@@ -130,7 +130,7 @@ export class Exchange {
 
   /** Tracks one of the client's own variables. */
   #trackOwn(name: string): void {
-    const value = variable(name, this.#tool, this.#isTaped);
+    const value = variable(name, this.#tool, this.isTaped);
     if (this.#reads.some(([read]) => read.name === name && read.value === value)) return;
     void this.#read({ kind: "env", name, value });
   }
@@ -304,7 +304,7 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    const isRefresh = this.isMemoised && this.question.policy === "write-only" && !this.#isTaped;
+    const isRefresh = this.isMemoised && this.question.policy === "write-only" && !this.isTaped;
     if (isRefresh && this.#hasGivenUp) {
       // The node takes that for a failed refresh, and keeps the old answer.
       await this.#forget().catch((error: unknown) => {
@@ -371,10 +371,10 @@ export class Exchange {
 
   /** Whether other machines may wait for this call, and would otherwise pay themselves. */
   get #isPaid(): boolean {
-    return this.#tool.isObserved && !this.#isTaped;
+    return this.#tool.isObserved && !this.isTaped;
   }
 
-  get #isTaped(): boolean {
+  get isTaped(): boolean {
     return this.#tape !== undefined;
   }
 
@@ -421,13 +421,13 @@ export class Exchange {
 
   #body(isResumed = false): string {
     const tool = this.#tool;
-    const isTaped = this.#isTaped;
+    const isTaped = this.isTaped;
     const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
     // A nested call that misses under replay would keep the outer one from being cached.
     const outer = isResumed || this.#former ? undefined : this.#parent;
     const parent = outer && outer.#claim?.id;
     const isNested = outer && (parent !== undefined || outer.#isLost);
-    const nested = isNested ? asNested(tool, outer.#tool, outer, outer.#isTaped) : {};
+    const nested = isNested ? asNested(tool, outer.#tool, outer, outer.isTaped) : {};
     const own = { "=copy": tool.copy, "=resumed": isResumed ? "yes" : undefined };
     // The miss of a former key is not another one of the run.
     const told = { "=secrets": secrets(this.#tape), "=probe": this.#former && "yes" };
@@ -521,7 +521,7 @@ export class Exchange {
   /** Keeps a result from being cached that may have been made without a call or a read. */
   #checkTiming(): void {
     const hasDropped = this.#openChildren.size > 0 || this.#openReads > 0;
-    if (!this.#stopWatching || !(hasDropped || this.timing.mayHaveTimedOut(this.#isTaped))) return;
+    if (!this.#stopWatching || !(hasDropped || this.timing.mayHaveTimedOut(this.isTaped))) return;
     if (!hasDropped && !this.#isVolatile) warnOfTimer(this.#tool.name);
     this.#isVolatile = true;
     void this.#read({ kind: "timeout" });
@@ -583,7 +583,7 @@ export class Exchange {
       const second = await this.#tell("read", JSON.stringify(read));
       if (!isDeepStrictEqual(second?.value, (await first).value)) this.#isVolatile = true;
     }
-    const valueOf = (name: string): string | null => variable(name, this.#tool, this.#isTaped);
+    const valueOf = (name: string): string | null => variable(name, this.#tool, this.isTaped);
     for (const made of this.#calls) {
       if (!this.#claim || this.#isVolatile) break;
       if (!(await repeat(made, this.#claim, valueOf))) this.#isVolatile = true;

@@ -3,6 +3,7 @@
 import type { Call } from "./call.js";
 import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./definition.js";
 import { define, keysOf, withOptions } from "./definition.js";
+import { warnOnce } from "./errors.js";
 import { Exchange } from "./exchange.js";
 import { unwatched } from "./timeouts.js";
 import { encodeResult } from "./values.js";
@@ -111,7 +112,7 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
     if (exchange.answer) return exchange.answer.value;
     // An observation would be paid for, and then hardly begin with the same items.
     if (definition.isObserved) exchange.delivered.end();
-    producers.set(request, (producer = new Producer(exchange)));
+    producers.set(request, (producer = new Producer(exchange, definition)));
     dropped.register(consumer, producer, consumer);
     for (let step = producer.next(undefined); ;) {
       const next = await step;
@@ -135,6 +136,9 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
   }
 }
 
+/** Even a quick consumer may take so long for all items. */
+const MIN_PAUSE_MILLIS = 1000;
+
 type Step = IteratorResult<unknown, unknown>;
 
 /** Runs a generator, and records what it yields. */
@@ -146,8 +150,10 @@ class Producer {
   #last: Promise<unknown> = Promise.resolve();
   #isOver = false;
   #runsAhead = false;
+  #pausedAt?: number;
+  #pausedMillis = 0;
 
-  constructor(exchange: Exchange) {
+  constructor(exchange: Exchange, private readonly tool: Definition) {
     this.#exchange = exchange;
     this.#generator = exchange.start() as AnyGenerator;
   }
@@ -189,21 +195,36 @@ class Producer {
     await this.#generator.return(undefined);
   }
 
+  /** The answer is dated at its end, which the consumer has put off. */
+  #checkAge(): void {
+    const { name, options, isMemoised } = this.tool;
+    const limit = Math.max(1000 * (options.maxAge ?? Infinity), MIN_PAUSE_MILLIS);
+    if (!isMemoised || this.#exchange.isTaped || this.#pausedMillis <= limit) return;
+    this.#exchange.noteVolatile();
+    warnOnce(
+      `the result of \`${name}\` is not cached, because its consumer has held it up for more ` +
+        "than its `maxAge`",
+    );
+  }
+
   #step(resume: () => Step | Promise<Step>): Promise<Step> {
     const exchange = this.#exchange;
     const advance = async (): Promise<Step> => {
       if (this.#isOver) return { done: true, value: undefined };
+      this.#pausedMillis += Date.now() - (this.#pausedAt ?? Date.now());
       const { done, value } = await exchange.running(resume);
       if (!done) {
         const encoded = (): unknown => JSON.parse(encodeResult(value).json);
         const isRepeated = exchange.delivered.isRepeated(encoded);
         const copy = await exchange.emit(value);
+        this.#pausedAt = Date.now();
         if (isRepeated) return advance();
         // The generator may change the item before the consumer gets it.
         return { value: this.#runsAhead ? copy() : value };
       }
       this.#isOver = true;
       exchange.delivered.end();
+      this.#checkAge();
       return { done, value: (await exchange.commit(value)).value };
     };
     const step = unwatched(() => this.#last.then(advance));

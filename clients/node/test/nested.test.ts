@@ -298,3 +298,13 @@ test("forget does not wait for a run that waits for it", async () => {
   equal((await regrets.answer()).id, null);
   match(String(await warnings()), /forgets an answer/);
 });
+
+test("a stream that its consumer holds up past its age is not cached", async () => {
+  const pricing = function* () {
+    yield ran.push(1);
+  };
+  const prices = tool("held prices", pricing, { observed: true, version: 1, maxAge: 1 });
+  for await (const price of prices()) await setTimeout(1100, price);
+  match(String(await warnings()), /has held it up/);
+  for await (const price of prices.options({ maxAge: 3600 })()) equal(price, 2);
+});

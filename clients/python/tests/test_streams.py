@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import threading
+import time
 from collections.abc import AsyncIterator, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -280,3 +281,14 @@ def test_neither_a_replay_nor_forget_waits_for_the_stream_of_its_own_consumer():
         list(tokens.options(policy="replay")("replayed"))
     assert not tokens.forget("forgotten")
     assert list(replayed) and list(forgotten)
+
+
+def test_a_stream_that_its_consumer_holds_up_past_its_age_is_not_cached():
+    @tool(observed=True, max_age=1)
+    def prices():
+        yield 1
+
+    with pytest.warns(match="has held it up"):
+        assert [time.sleep(1.1) or it for it in prices()] == [1]
+    with pytest.raises(evalmesh.Missing):
+        list(prices.options(policy="replay", max_age=3600)())

@@ -174,7 +174,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         // The last unusable answer of which the node had no record.
         let mut undated = None;
         for _ in 0..MAX_CHAIN_LEN {
-            if let Some(watcher) = &self.watcher {
+            if let Some(watcher) = self.watcher.as_ref().filter(|_| self.may_watch_others()) {
                 watcher.send_replace(Source::Node(question.id));
             }
             let terms = Terms {
@@ -234,6 +234,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             };
         }
         Ok(Found::alone(replaceable.unwrap_or_else(|| asked.first.clone()), false))
+    }
+
+    /// A generator of another program stands still while its consumer works, so its items so far
+    /// may be of any age.
+    fn may_watch_others(&self) -> bool {
+        !self.workspace.is_foreign() || self.host.age_limit().is_none()
     }
 
     /// A nested call that waits for another caller's run gives its job back. That run may need it.

@@ -18,6 +18,8 @@ from ._values import to_json
 _STALLED_SECONDS = 5.0
 # So long may an event loop take to close a generator that its consumer has dropped.
 _CLOSING_SECONDS = 0.1
+# Even a quick consumer may take so long for all items.
+_MIN_PAUSE_SECONDS = 1.0
 _POLL_SECONDS = 0.01
 # Calls that differ only in these may wait for each other.
 _NOT_IN_QUESTION = ("policy", "dir", "max_age", "accept", "strict")
@@ -50,6 +52,7 @@ class Producing:
         self._consumer, self._exchange = consumer, exchange
         self._question = _question(exchange)
         self._paused_at: float | None = None
+        self._paused_seconds = 0.0
         self._mark = object()
 
     async def avoid_deadlock(self) -> None:
@@ -90,11 +93,20 @@ class Producing:
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """While the consumer has an item."""
-        self._paused_at = time.monotonic()
+        self._paused_at = since = time.time()
         try:
             yield
         finally:
             self._paused_at = None
+            self._paused_seconds += time.time() - since
+            self._check_age()
+
+    def _check_age(self) -> None:
+        """The answer is dated at its end, which the consumer has put off."""
+        request = self._exchange.request
+        max_age = None if "tape" in request else request.get("max_age")
+        if max_age is not None and self._paused_seconds > max(max_age, _MIN_PAUSE_SECONDS):
+            self._exchange.pending.doubt = "its consumer has held it up for more than its `max_age`"
 
     def __enter__(self) -> None:
         # Nobody waits for the runs of other policies.
