@@ -139,6 +139,10 @@ export class Exchange {
     return this.#tool.isMemoised;
   }
 
+  get hasClaim(): boolean {
+    return this.#claim !== undefined;
+  }
+
   isWithin(run: Run): boolean {
     return this === run || (this.#parent?.isWithin(run) ?? false);
   }

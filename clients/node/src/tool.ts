@@ -101,7 +101,8 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
   const exchange = new Exchange(definition, args);
   const request = exchange.question.withoutPolicy;
   // A generator advances only when its consumer asks, and that may be this very caller.
-  void producers.get(request)?.runAhead();
+  const policy = exchange.question.policy ?? "normal";
+  if (policy !== "disabled") void producers.get(request)?.runAhead();
   let producer: Producer | undefined;
   try {
     for (let next; (next = await unwatched(() => exchange.lookUp()));) {
@@ -112,7 +113,10 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
     if (exchange.answer) return exchange.answer.value;
     // An observation would be paid for, and then hardly begin with the same items.
     if (definition.isObserved) exchange.delivered.end();
-    producers.set(request, (producer = new Producer(exchange, definition)));
+    producer = new Producer(exchange, definition);
+    // Nobody waits for other runs, so they must not run ahead.
+    const isShared = definition.isMemoised && ["normal", "once"].includes(policy);
+    if (isShared && exchange.hasClaim) producers.set(request, producer);
     dropped.register(consumer, producer, consumer);
     for (let step = producer.next(undefined); ;) {
       const next = await step;

@@ -308,3 +308,15 @@ test("a stream that its consumer holds up past its age is not cached", async () 
   match(String(await warnings()), /has held it up/);
   for await (const price of prices.options({ maxAge: 3600 })()) equal(price, 2);
 });
+
+test("an effectful stream does not run ahead for a second consumer", async () => {
+  const planning = function* () {
+    yield "plan";
+    ran.push("applied");
+  };
+  const plan = tool("plans", planning, { effectful: true });
+  const streams = [plan(), plan()];
+  for (const stream of streams) await stream.next();
+  for (const stream of streams) await stream.return();
+  deepEqual(ran, []);
+});

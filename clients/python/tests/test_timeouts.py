@@ -332,3 +332,23 @@ def test_a_thread_that_outlives_its_tool_belongs_to_the_one_around_that():
 
     supervise()
     assert found == [True]
+
+
+LEFT_ON_A_LOOP = """
+import asyncio
+
+pauses = [0, 3600]
+
+@evalmesh.tool(observed=True, version=1, key=None)
+async def model(): return await asyncio.sleep(pauses.pop(), "answer")
+
+loop = asyncio.new_event_loop()
+task = loop.create_task(model())
+while len(pauses) == 2: loop.run_until_complete(asyncio.sleep(0.01))
+loop.close()
+print(asyncio.run(asyncio.wait_for(model(), 60)))
+"""
+
+
+def test_nobody_waits_for_a_call_on_a_closed_loop():
+    assert python(LEFT_ON_A_LOOP) == "answer\n"

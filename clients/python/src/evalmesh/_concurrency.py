@@ -25,6 +25,7 @@ _WITH_TIMEOUTS = {"asyncio", "_asyncio", "anyio", "async_timeout"}
 _END_OF_SLEEP = "_set_result_unless_cancelled"
 # The pools whose threads a run may have started.
 _shared_pools: "weakref.WeakSet[Any]" = weakref.WeakSet()
+_calls_by_loop: "weakref.WeakKeyDictionary[Any, weakref.WeakSet[Any]]" = weakref.WeakKeyDictionary()
 # The name and claim of the run in another process for which this one works. A task has it in the
 # variable, and a whole process in this attribute.
 _RemoteRun = tuple[str, tuple[_http.Address, str]]
@@ -276,6 +277,19 @@ def _set_timer(set_timer: Any, loop: Any, /, *args: Any, **kwargs: Any) -> Any:
     return set_timer(loop, args[0], expire, *args[2:], **kwargs)
 
 
+def end_with_loop(call: Any) -> None:
+    """A task that is left on a closed loop never ends, and others would wait for its claim."""
+    import asyncio
+
+    _calls_by_loop.setdefault(asyncio.get_running_loop(), weakref.WeakSet()).add(call)
+
+
+def _close_loop(close: Any, loop: Any) -> None:
+    close(loop)
+    for call in list(_calls_by_loop.pop(loop, ())):
+        call.withdraw()
+
+
 def _is_timeout(callback: Any) -> bool:
     owner = type(callback.__self__) if hasattr(callback, "__self__") else callback
     package = str(getattr(owner, "__module__", "")).partition(".")[0]
@@ -298,8 +312,8 @@ _METHODS: Methods = {
     ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result},
     ("multiprocessing.process", "BaseProcess"): {"start": _start_process, "join": _join_process},
     ("multiprocessing.connection", "Connection"): {"poll": _poll},
-    ("asyncio", "BaseEventLoop"): {"call_at": _set_timer},
-    ("uvloop", "Loop"): {"call_later": _set_timer},
+    ("asyncio", "BaseEventLoop"): {"call_at": _set_timer, "close": _close_loop},
+    ("uvloop", "Loop"): {"call_later": _set_timer, "close": _close_loop},
 }
 
 # At once, because a program may bind `pool.submit` before its first call.

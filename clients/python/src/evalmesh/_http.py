@@ -6,6 +6,7 @@ without an event loop.
 """
 
 import contextlib
+import contextvars
 import json
 import mmap
 import os
@@ -102,7 +103,7 @@ class Connection:
                 if self.blocking:
                     _probe(self.address, _PROBE_SECONDS)
                 elif not await self._becomes_ready(is_write):
-                    await _loop().run_in_executor(None, _probe, self.address, _PROBE_SECONDS)
+                    await on_own_thread(_probe, self.address, _PROBE_SECONDS)
 
     async def _becomes_ready(self, is_write: bool) -> bool:
         loop, number = _loop(), self._socket.fileno()
@@ -386,6 +387,19 @@ def _take_idle(address: Address, blocking: bool) -> Connection | None:
         if connection.address == address:
             return connection
         connection._discard()
+
+
+async def on_own_thread(work: Callable[..., T], *args: Any) -> T:
+    """All threads of the loop's own pool may be waiting for this very call."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    pool = ThreadPoolExecutor(1, "evalmesh")
+    try:
+        # In an empty context, it is no task of a running tool.
+        result: T = await contextvars.Context().run(_loop().run_in_executor, pool, work, *args)
+        return result
+    finally:
+        pool.shutdown(wait=False)
 
 
 def _loop() -> Any:

@@ -42,9 +42,7 @@ async def post(path: str, body: Body, blocking: bool) -> Connection:
     if blocking:
         address = _start(settings, known)
     else:
-        import asyncio
-
-        address = await asyncio.to_thread(_start, settings, known)
+        address = await _http.on_own_thread(_start, settings, known)
     return await _http.post(address, path, body, blocking)
 
 

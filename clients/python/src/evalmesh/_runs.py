@@ -125,7 +125,9 @@ def within(run: Run | None) -> Iterator[None]:
     try:
         yield
     finally:
-        current.reset(token)
+        # A task that was left on a closed loop is collected in another context.
+        with contextlib.suppress(ValueError):
+            current.reset(token)
 
 
 @contextlib.contextmanager

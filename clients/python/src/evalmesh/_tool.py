@@ -231,6 +231,7 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
 
 async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
     with _begin(tool, args, kwargs, blocking=False) as exchange:
+        _concurrency.end_with_loop(exchange)
         async with exchange.permit():
             await exchange.look_up()
             if exchange.answer:
