@@ -65,7 +65,7 @@ function callable(definition: Definition): object {
     forget: async (...args: unknown[]) => {
       const exchange = new Exchange(definition, args);
       // The node waits for a run under way, whose consumer may be this very caller.
-      void producers.get(exchange.question.withoutPolicy)?.runAhead();
+      producers.get(exchange.question.withoutPolicy)?.withdraw();
       return exchange.forget();
     },
   };
@@ -192,6 +192,13 @@ class Producer {
     const request = this.#exchange.question.withoutPolicy;
     if (producers.get(request) === this) producers.delete(request);
     if (!this.#runsAhead) this.#exchange.close();
+  }
+
+  /** Goes on unrecorded, unless it is running to its end anyway. */
+  withdraw(): void {
+    if (this.#runsAhead || this.#isOver) return;
+    producers.delete(this.#exchange.question.withoutPolicy);
+    this.#exchange.withdraw();
   }
 
   async close(): Promise<void> {

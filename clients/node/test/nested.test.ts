@@ -291,9 +291,12 @@ test("forget does not wait for a run that waits for it", async () => {
   const options = { observed: true, version: 1, key: null };
   const spelling = function* () {
     yield "bad";
+    ran.push("went on");
   };
   const spell = tool("spells badly", spelling, options);
-  for await (const item of spell()) deepEqual([item, await spell.forget()], ["bad", true]);
+  for await (const item of spell()) {
+    deepEqual([item, await spell.forget(), ran], ["bad", false, []]);
+  }
   const regrets: Tool<[], boolean> = tool("regrets", () => regrets.forget(), options);
   equal((await regrets.answer()).id, null);
   match(String(await warnings()), /forgets an answer/);
