@@ -14,6 +14,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use super::items::Emitted;
 use super::nested::{DefinitionsByName, UsedAnswers};
@@ -49,6 +50,8 @@ pub(super) struct Tracked {
     /// A tool that it has asked, and whose definition a lookup cannot know.
     pub(super) unknown_tool: Option<String>,
     pub(super) items: Emitted,
+    /// How long a function of another program has stood still, as a generator does between items.
+    pub(super) paused: Duration,
 }
 
 impl Tracked {
@@ -196,6 +199,12 @@ impl Call {
         self.tracked().unfinished += 1;
     }
 
+    /// Says how long the function has stood still in all.
+    #[cfg(feature = "cli")]
+    pub(crate) fn note_pause(&self, paused: Duration) {
+        self.tracked().paused = paused;
+    }
+
     /// The tool's directory.
     #[cfg(feature = "cli")]
     pub(crate) fn dir(&self) -> &Path {
@@ -211,7 +220,7 @@ impl Call {
     #[must_use]
     pub fn now(&self) -> std::time::SystemTime {
         self.tracked().is_volatile = true;
-        std::time::UNIX_EPOCH + std::time::Duration::from_micros(crate::node::unix_micros())
+        std::time::UNIX_EPOCH + Duration::from_micros(crate::node::unix_micros())
     }
 
     /// Random bytes. A tool that asks for them is run each time.

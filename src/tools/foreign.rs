@@ -59,6 +59,8 @@ pub(crate) struct Surroundings<'a> {
     pub(crate) waited: Duration,
     /// The call of the tool that asks this one.
     pub(crate) parent: Option<&'a Call>,
+    /// The run of a stream that cannot go on during this call, since its consumer makes it.
+    pub(crate) held_up: Option<&'a Call>,
 }
 
 impl Foreign {
@@ -85,12 +87,14 @@ impl Foreign {
     /// The tool. `function` has the program compute a result, or returns `None` if it has none.
     pub(crate) fn tool<F>(
         self,
-        Surroundings { variables, tools, variant, is_resumed, waited, parent }: Surroundings<'_>,
+        surroundings: Surroundings<'_>,
         function: impl Fn(Call) -> F + Send + Sync + 'static,
     ) -> Result<ForeignTool, EvalError>
     where
         F: Future<Output = Option<Encoded>> + Send + 'static,
     {
+        let Surroundings { variables, tools, variant, is_resumed, waited, parent, held_up } =
+            surroundings;
         let function: Function = Arc::new(move |call: Call, _| {
             let running = function(call.clone());
             Box::pin(async move {
@@ -118,6 +122,9 @@ impl Foreign {
         };
         if let Some(parent) = parent {
             tool = tool.nested_in(parent)?;
+        }
+        if let Some(stream) = held_up {
+            tool.callers.hold_up(&stream.callers);
         }
         // `depend_on` must know whether the directory was this tool's choice.
         let workspace = tool.workspace.as_ref().clone().chosen(own.workspace.choice());

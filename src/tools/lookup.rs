@@ -309,6 +309,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                         None => Ok((question, Err(why))),
                     };
                 }
+                // The run under way is waiting for this caller, or has left no answer.
+                Err(EvalError::Limit(LimitHit::Depth { .. })) => {
+                    return Ok((question, Err(NotHeld::NeverSeen)));
+                }
                 answer => answer?,
             };
             let Some(dependencies) = Dependency::decode_list(&answer.reply) else {

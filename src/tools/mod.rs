@@ -471,13 +471,19 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     }
 
     /// Calls the tool, or returns what it returned earlier for equal arguments and equal files.
-    pub async fn call(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
-        let caller = Caller::current();
-        caller.begin();
-        let (reply, origin, question) = caller.answer(self, Encoded::new(arguments)?).await?;
-        let result = decode(&reply, origin, question.map(|question| question.id));
-        caller.receive(&result);
-        result
+    pub fn call(&self, arguments: &A) -> impl Future<Output = Result<Called<T>, ToolFailure<E>>> {
+        // Counted at once, since a deadline that has passed may drop it before its first poll.
+        let maker = Caller::current();
+        maker.begin();
+        async move {
+            let caller = Caller::current();
+            caller.begin();
+            maker.hand_over_to(&caller);
+            let (reply, origin, question) = caller.answer(self, Encoded::new(arguments)?).await?;
+            let result = decode(&reply, origin, question.map(|question| question.id));
+            caller.receive(&result);
+            result
+        }
     }
 
     /// Returns the recorded result without running the tool. On a miss, the error says whether the

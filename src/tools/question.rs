@@ -155,6 +155,12 @@ impl CallStack {
         Self { has_incomplete_answer: Arc::default(), ..self }
     }
 
+    /// Lets a run that is not on this stack wait for the next call. The stack waits for that run.
+    #[cfg(feature = "cli")]
+    pub(super) fn hold_up(&mut self, run: &Self) {
+        self.innermost = run.innermost.or(self.innermost);
+    }
+
     pub(super) fn report_incomplete_answer(&self) {
         self.has_incomplete_answer.store(true, Ordering::Relaxed);
     }

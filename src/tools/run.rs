@@ -71,8 +71,6 @@ const MAX_NESTED_IN_RECORD: usize = 6000;
 
 pub(super) const OLDER_NODE: &str = "is refreshed or forgotten on a node of an earlier release, \
     so an older answer may come back; restart the node with this release";
-const STOOD_STILL: &str = "has stood still for longer than its `max_age`, so that run is not \
-    cached; if the machine has not slept, use `blocking_tool` for what blocks the runtime";
 const UNKNOWN_TOOL: &str = "which is defined while it runs or belongs to another node, so its \
     answer is not reused; define both tools beforehand, on one node, with any relative directory";
 const AMBIGUOUS_TOOL: &str = "and several different tools have that name, so its answers are not \
@@ -315,22 +313,23 @@ impl Run {
     /// Calls the function, and records its reply under the full question if that has further
     /// dependencies. Retracts the answer that it replaces.
     async fn evaluate(&self, records: bool) -> Result<(Reply, Recording), EvalError> {
-        let (called, has_slept) =
-            suspension::watch(&self.host, Box::pin(self.call_function())).await;
+        let calling = Box::pin(self.call_function());
+        let may_expire = self.class == Class::Observed || self.host.age_limit().is_some();
+        let (called, slept) = if may_expire {
+            suspension::watch(&self.host, calling).await
+        } else {
+            (calling.await, Duration::ZERO)
+        };
         let (mut reply, mut tracked) = called?;
         if !records {
             return Ok((reply, Err(NotRecorded::Uncacheable("the policy forbids recording"))));
         }
         self.add_nested_calls(&mut tracked)?;
-        let new = if has_slept && self.class.is_memoised() {
-            if let Some(identity) = &self.identity {
-                identity.warn_once(STOOD_STILL);
-            }
-            Err(NotRecorded::ThisTime("it was suspended for longer than its `max_age`"))
-        } else {
-            self.classify(&reply, &mut tracked)
-        };
-        let new = match new {
+        if self.class.is_memoised() {
+            // A client counts the sleep of its machine too.
+            reply.facts.note_pause(self.host.now(), slept.max(tracked.paused));
+        }
+        let new = match self.classify(&reply, &mut tracked) {
             Ok(new) => new,
             Err(why) => {
                 tracing::info!(tool = self.name(), why = why.reason(), "a result is not cached");

@@ -28,6 +28,7 @@ import {
   warnOfFormer,
 } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
+import { Pauses } from "./pauses.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
 import { Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
@@ -54,7 +55,12 @@ const MAX_RETRIES = 7;
 export class Exchange {
   answer?: Answer<unknown>;
   isClosed = false;
+  /** Whether the function has returned a generator. */
+  hasLazyResult = false;
+  /** Delays a call at any level below this one. `callers` are the runs in between. */
+  beforeNestedCall?: (inner: Definition, callers: Exchange[]) => Promise<void>;
   readonly timing = new Timing();
+  readonly pauses = new Pauses();
   readonly question: Question;
   readonly #tool: Definition;
   readonly #args: unknown[];
@@ -63,7 +69,9 @@ export class Exchange {
   /** The request with the key of version 0.1, while that is the one to send. */
   #former?: string;
   #parent?: Exchange;
-  readonly #inherited: Options = {};
+  /** The run whose code makes this call. Unlike the parent, it may have ended. */
+  #maker?: Exchange;
+  readonly #inherited: Options;
   #made?: Made;
   readonly #started = performance.now();
   #response?: Response;
@@ -100,10 +108,13 @@ export class Exchange {
     }
     // Work that outlives its run belongs to the next one around that.
     let parent = current.getStore();
+    if (parent instanceof Exchange) this.#maker = parent;
     while (parent instanceof Exchange && parent.isClosed) parent = parent.#parent;
     if (parent instanceof Exchange) [this.#parent, parent.#hasChildren] = [parent, true];
-    this.#dir = tool.options.dir ?? (this.#parent ? this.#parent.#dir : process.cwd());
-    this.#tape = (this.#parent && this.#parent.#tape) ?? tapeOf(tool.options);
+    const home = this.#maker?.hasLazyResult ? this.#maker : this.#parent;
+    this.#dir = tool.options.dir ?? (home ? home.#dir : process.cwd());
+    this.#tape = (home && home.#tape) ?? tapeOf(tool.options);
+    this.#inherited = inherited(tool.options, home ? home.#settings : {});
     try {
       this.question = new Question(tool, args, this.#dir, this.#tape);
     } catch (error) {
@@ -112,7 +123,6 @@ export class Exchange {
     }
     const outer = this.#parent;
     if (!outer) return;
-    this.#inherited = inherited(tool.options, { ...outer.#tool.options, ...outer.#inherited });
     outer.#openChildren.add(this);
     this.setAwaited(true);
     outer.#dependOn(this);
@@ -135,6 +145,19 @@ export class Exchange {
     void this.#read({ kind: "env", name, value });
   }
 
+  get #settings(): Options {
+    return { ...this.#tool.options, ...this.#inherited };
+  }
+
+  /** Waits until the streams around this call want it. */
+  async untilWanted(): Promise<void> {
+    const callers: Exchange[] = [];
+    for (let run = this.#maker; run; run = run.#parent) {
+      if (run.beforeNestedCall) await run.beforeNestedCall(this.#tool, [...callers]);
+      callers.push(run);
+    }
+  }
+
   get isMemoised(): boolean {
     return this.#tool.isMemoised;
   }
@@ -155,6 +178,9 @@ export class Exchange {
     this.#hangUp();
     if (!this.isClosed) this.#stopWatching?.();
     this.isClosed = true;
+    this.pauses.stop();
+    // Or calls that each schedule the next one would all be kept.
+    this.#maker = undefined;
     void this.#resumed?.then((response) => response?.close());
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);
@@ -254,7 +280,10 @@ export class Exchange {
       this.question.checkArguments();
       this.question.checkCode();
     });
-    if (this.#claim && this.isMemoised) this.#stopWatching = watchTimers();
+    if (this.#claim && this.isMemoised) {
+      this.#stopWatching = watchTimers();
+      this.pauses.start();
+    }
     const call = new Call((read) => this.#read(read));
     const result = this.running(() => {
       const returned = this.#tool.function.call(undefined, call, ...this.#args);
@@ -441,7 +470,8 @@ export class Exchange {
     const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...repeated };
     if (outer?.isMemoised) this.#made = { request: this.question.replayed, env };
     // The node passes settings on only from a caller that has its claim.
-    const rest = JSON.stringify({ env, ...(parent ? { parent } : this.#inherited) });
+    const isPassedOn = parent && !this.#maker?.hasLazyResult;
+    const rest = JSON.stringify({ env, parent, ...(isPassedOn ? {} : this.#inherited) });
     return `{${this.#former ?? this.question.request},${rest.slice(1)}`;
   }
 
@@ -598,7 +628,7 @@ export class Exchange {
 
   async #commit(json: string): Promise<End | undefined> {
     if (this.#isVolatile) await this.#tell("read", '{"kind":"volatile"}');
-    await this.#tell("commit", `{"value":${json}}`);
+    await this.#tell(`commit?paused=${this.pauses.stop()}`, `{"value":${json}}`);
     return this.#response && this.#end();
   }
 }

@@ -1,12 +1,15 @@
 /** `tool`, and the two kinds of functions that it makes. */
 
+import { clearInterval, setInterval } from "node:timers";
+import { types } from "node:util";
+
 import type { Call } from "./call.js";
 import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./definition.js";
 import { define, keysOf, withOptions } from "./definition.js";
-import { warnOnce } from "./errors.js";
 import { Exchange } from "./exchange.js";
+import type { AnyGenerator } from "./producer.js";
+import { Producer, STALLED_MILLIS, TAKES_NO_VALUE, producers } from "./producer.js";
 import { unwatched } from "./timeouts.js";
-import { encodeResult } from "./values.js";
 import { tools } from "./walk.js";
 
 interface Methods<A extends unknown[]> {
@@ -29,8 +32,6 @@ export interface Tool<A extends unknown[], R> extends Methods<A> {
 export interface StreamTool<A extends unknown[], I, R> extends Methods<A> {
   (...args: A): AsyncGenerator<I, R, undefined>;
 }
-
-type AnyGenerator<I = unknown, R = unknown> = AsyncGenerator<I, R> | Generator<I, R>;
 
 /** Caches a function or generator function. It gets a `Call` before its arguments. */
 export function tool<A extends unknown[], I, R>(
@@ -65,7 +66,7 @@ function callable(definition: Definition): object {
     forget: async (...args: unknown[]) => {
       const exchange = new Exchange(definition, args);
       // The node waits for a run under way, whose consumer may be this very caller.
-      producers.get(exchange.question.withoutPolicy)?.withdraw();
+      void producers.get(exchange.question.withoutPolicy)?.giveWay();
       return exchange.forget();
     },
   };
@@ -75,9 +76,10 @@ function callable(definition: Definition): object {
   const answer = async (...args: unknown[]) => {
     const exchange = new Exchange(definition, args);
     try {
+      await unwatched(() => exchange.untilWanted());
       return await exchange.withPermit(async () => {
         await exchange.lookUp();
-        return exchange.answer ?? exchange.commit(await exchange.start());
+        return exchange.answer ?? exchange.commit(continuedIn(exchange, await exchange.start()));
       });
     } finally {
       exchange.close();
@@ -87,25 +89,39 @@ function callable(definition: Definition): object {
   return Object.assign(value, methods, { answer });
 }
 
-const TAKES_NO_VALUE = "a cached or shared stream takes no value; make its tool `volatile`";
-
-/** The streams that this process is producing, by their questions. */
-const producers = new Map<string, Producer>();
+/** A generator that a tool returns begins after that tool, but keeps its directory and tape. */
+function continuedIn(run: Exchange, result: unknown): unknown {
+  if (!types.isGeneratorObject(result)) return result;
+  run.hasLazyResult = true;
+  const next = result.next.bind(result);
+  const value = (sent: unknown) => run.running(() => next(sent));
+  Reflect.defineProperty(result, "next", { value, configurable: true, writable: true });
+  return result;
+}
 
 /** Ends the streams that were dropped without `return`. Others may wait for them. */
-const dropped = new FinalizationRegistry<Producer>((producer) => producer.abandon());
+const dropped = new FinalizationRegistry<Producer>((producer) => void producer.abandon());
 
 async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<unknown, unknown> {
   // Only this generator refers to it.
   const consumer = {};
   const exchange = new Exchange(definition, args);
   const request = exchange.question.withoutPolicy;
-  // A generator advances only when its consumer asks, and that may be this very caller.
   const policy = exchange.question.policy ?? "normal";
-  if (policy !== "disabled") void producers.get(request)?.runAhead();
+  let unfollow: (() => void) | undefined;
+  const follow = (): void => {
+    if (policy !== "disabled") unfollow ??= producers.get(request)?.follow();
+  };
+  const lookUp = () => {
+    // The run that it waits for may have begun after this call.
+    const timer = setInterval(follow, STALLED_MILLIS).unref();
+    return exchange.lookUp().finally(() => clearInterval(timer));
+  };
   let producer: Producer | undefined;
   try {
-    for (let next; (next = await unwatched(() => exchange.lookUp()));) {
+    await unwatched(() => exchange.untilWanted());
+    follow();
+    for (let next; (next = await unwatched(lookUp));) {
       exchange.setAwaited(false);
       if ((yield next.item) !== undefined) throw new TypeError(TAKES_NO_VALUE);
       exchange.setAwaited(true);
@@ -133,116 +149,10 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
       step = producer.next(sent);
     }
   } finally {
+    unfollow?.();
     dropped.unregister(consumer);
     if (producers.get(request) === producer) producers.delete(request);
     exchange.close();
     await producer?.close();
-  }
-}
-
-/** Even a quick consumer may take so long for all items. */
-const MIN_PAUSE_MILLIS = 1000;
-
-type Step = IteratorResult<unknown, unknown>;
-
-/** Runs a generator, and records what it yields. */
-class Producer {
-  readonly #exchange: Exchange;
-  readonly #generator: AnyGenerator;
-  /** The steps that the consumer has not taken yet. */
-  readonly #ahead: Promise<Step>[] = [];
-  #last: Promise<unknown> = Promise.resolve();
-  #isOver = false;
-  #runsAhead = false;
-  #pausedAt?: number;
-  #pausedMillis = 0;
-
-  constructor(exchange: Exchange, private readonly tool: Definition) {
-    this.#exchange = exchange;
-    this.#generator = exchange.start() as AnyGenerator;
-  }
-
-  next(sent: unknown): Promise<Step> {
-    if (sent !== undefined) {
-      if (this.#ahead.length > 0) throw new TypeError(TAKES_NO_VALUE);
-      this.#exchange.noteInput();
-    }
-    return this.#ahead.shift() ?? this.#step(() => this.#generator.next(sent));
-  }
-
-  throw(error: unknown): Promise<Step> {
-    // The generator has gone past the item that the consumer has.
-    if (this.#ahead.length > 0) throw error;
-    // That is an ordinary way to end a stream, so there is no warning.
-    this.#exchange.withdraw();
-    return this.#step(() => this.#generator.throw(error));
-  }
-
-  /** Runs to the end, without waiting for the consumer. */
-  async runAhead(): Promise<void> {
-    this.#runsAhead = true;
-    while (!this.#isOver) {
-      this.#ahead.push(this.#step(() => this.#generator.next()));
-      await this.#last;
-    }
-  }
-
-  /** Gives up the claim, unless it is running ahead for another consumer. */
-  abandon(): void {
-    const request = this.#exchange.question.withoutPolicy;
-    if (producers.get(request) === this) producers.delete(request);
-    if (!this.#runsAhead) this.#exchange.close();
-  }
-
-  /** Goes on unrecorded, unless it is running to its end anyway. */
-  withdraw(): void {
-    if (this.#runsAhead || this.#isOver) return;
-    producers.delete(this.#exchange.question.withoutPolicy);
-    this.#exchange.withdraw();
-  }
-
-  async close(): Promise<void> {
-    this.#isOver = true;
-    await this.#generator.return(undefined);
-  }
-
-  /** The answer is dated at its end, which the consumer has put off. */
-  #checkAge(): void {
-    const { name, options, isMemoised } = this.tool;
-    const limit = Math.max(1000 * (options.maxAge ?? Infinity), MIN_PAUSE_MILLIS);
-    if (!isMemoised || this.#exchange.isTaped || this.#pausedMillis <= limit) return;
-    this.#exchange.noteVolatile();
-    warnOnce(
-      `the result of \`${name}\` is not cached, because its consumer has held it up for more ` +
-        "than its `maxAge`",
-    );
-  }
-
-  #step(resume: () => Step | Promise<Step>): Promise<Step> {
-    const exchange = this.#exchange;
-    const advance = async (): Promise<Step> => {
-      if (this.#isOver) return { done: true, value: undefined };
-      this.#pausedMillis += Date.now() - (this.#pausedAt ?? Date.now());
-      const { done, value } = await exchange.running(resume);
-      if (!done) {
-        const encoded = (): unknown => JSON.parse(encodeResult(value).json);
-        const isRepeated = exchange.delivered.isRepeated(encoded);
-        const copy = await exchange.emit(value);
-        this.#pausedAt = Date.now();
-        if (isRepeated) return advance();
-        // The generator may change the item before the consumer gets it.
-        return { value: this.#runsAhead ? copy() : value };
-      }
-      this.#isOver = true;
-      exchange.delivered.end();
-      this.#checkAge();
-      return { done, value: (await exchange.commit(value)).value };
-    };
-    const step = unwatched(() => this.#last.then(advance));
-    this.#last = step.catch(() => {
-      this.#isOver = true;
-      exchange.close();
-    });
-    return step;
   }
 }

@@ -302,14 +302,57 @@ test("forget does not wait for a run that waits for it", async () => {
   match(String(await warnings()), /forgets an answer/);
 });
 
-test("a stream that its consumer holds up past its age is not cached", async () => {
+test("a stream ages while its consumer holds it up", async () => {
   const pricing = function* () {
     yield ran.push(1);
   };
-  const prices = tool("held prices", pricing, { observed: true, version: 1, maxAge: 1 });
+  const prices = tool("held prices", pricing, { observed: true, version: 1 });
   for await (const price of prices()) await setTimeout(1100, price);
-  match(String(await warnings()), /has held it up/);
-  for await (const price of prices.options({ maxAge: 3600 })()) equal(price, 2);
+  for await (const price of prices.options({ maxAge: 3600 })()) equal(price, 1);
+  for await (const price of prices.options({ maxAge: 1 })()) equal(price, 2);
+});
+
+for (const kind of ["effectful", "observed"]) {
+  test(`a stream does not run ahead into a tool that is ${kind}`, async () => {
+    const send = tool(`sends, ${kind}`, () => ran.push("sent"), { [kind]: true, version: 1 });
+    const drafting = async function* () {
+      yield "draft";
+      yield await send();
+    };
+    const draft = tool(`drafts, ${kind}`, drafting, { pure: true, version: 1 });
+    const [first, second] = [draft(), draft()];
+    for (const stream of [first, second]) await stream.next();
+    await setTimeout(300);
+    deepEqual(ran, []);
+    equal((await second.next()).value, 1);
+    for (const stream of [first, second]) await stream.return();
+    deepEqual(ran, ["sent"]);
+    match(String(await warnings()), kind === "observed" ? /runs a second time/ : /^$/);
+  });
+}
+
+test("a consumer may wait for a second call that has begun together with its own", async () => {
+  const counting = function* () {
+    yield ran.push(1);
+  };
+  const count = tool("begun together", counting, { observed: true, version: 1 });
+  const streams = [count(), count()];
+  await Promise.all(streams.map((it) => it.next()));
+  for (const stream of streams.reverse()) equal((await stream.next()).done, true);
+  deepEqual(ran, [1]);
+});
+
+test("a stream that a tool returns keeps its directory", async () => {
+  const content = tool("returned", async function* (call) {
+    yield await call.readText("name");
+  });
+  mkdirSync("returning");
+  writeFileSync("returning/name", "inner");
+  const returning = () => Promise.resolve(content());
+  const returns = tool("returns", returning, { volatile: true, dir: "returning" });
+  for await (const text of await returns()) ran.push(text);
+  deepEqual(ran, ["inner"]);
+  match(String(await warnings()), /is not cached/);
 });
 
 test("an effectful stream does not run ahead for a second consumer", async () => {

@@ -283,12 +283,59 @@ def test_neither_a_replay_nor_forget_waits_for_the_stream_of_its_own_consumer():
     assert list(replayed) and list(forgotten)
 
 
-def test_a_stream_that_its_consumer_holds_up_past_its_age_is_not_cached():
-    @tool(observed=True, max_age=1)
+@pytest.mark.parametrize("kind", ["observed", "pure"])
+def test_a_stream_ages_while_its_consumer_holds_it_up(kind):
+    @tool(**{kind: True})
     def prices():
         yield 1
 
-    with pytest.warns(match="has held it up"):
-        assert [time.sleep(1.1) or it for it in prices()] == [1]
+    assert [time.sleep(1.1) or it for it in prices()] == [1]
     with pytest.raises(evalmesh.Missing):
-        list(prices.options(policy="replay", max_age=3600)())
+        list(prices.options(policy="replay", max_age=1)())
+    assert list(prices.options(policy="replay", max_age=3600)()) == [1]
+
+
+def test_an_observation_ages_while_its_process_stands_still(monkeypatch):
+    monkeypatch.setattr("evalmesh._resume._MIN_SUSPENSION_SECONDS", 0)
+
+    @tool(observed=True)
+    def price():
+        time.sleep(1.2)
+
+    price()
+    with pytest.raises(evalmesh.Missing):
+        price.options(policy="replay", max_age=1)()
+
+
+def test_a_consumer_may_wait_for_the_call_of_another_who_reads_its_stream():
+    has_begun = threading.Event()
+
+    @tool(pure=True, version=1, key=None)
+    def steps():
+        yield from "ab"
+
+    @tool(pure=True, version=1, key=None)
+    def overview():
+        has_begun.set()
+        return "".join(steps())
+
+    with ThreadPoolExecutor() as pool, contextlib.closing(steps()) as stream:
+        assert next(stream) == "a"
+        other = pool.submit(overview)
+        assert has_begun.wait(60)
+        assert [overview(), *stream, other.result()] == ["ab", "b", "ab"]
+
+
+def test_a_stream_that_a_tool_returns_keeps_its_directory(tmp_path):
+    @tool
+    def content(call):
+        yield call.read_text("name")
+
+    @tool(volatile=True, dir=tmp_path / "sub")
+    def returns():
+        return content()
+
+    (tmp_path / "sub").mkdir()
+    (tmp_path / "sub/name").write_text("inner")
+    with pytest.warns(match="yield its items"):
+        assert list(returns()) == ["inner"]

@@ -47,6 +47,7 @@ const SECRETS: &str = "=secrets";
 const PROBE: &str = "=probe";
 const WAITED: &str = "=waited";
 const DIGEST: &str = "=digest";
+const HOLDS_UP: &str = "=holds-up";
 
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
 /// needs the header: it then knows that it was waiting for another one if this node ends.
@@ -197,7 +198,10 @@ impl Calls {
             variant.map(|json| self.variant(serde_json::from_str(&json).map_err(invalid)?));
         let waited = variables.remove(WAITED).flatten().map_or(Ok(0), |millis| millis.parse());
         let waited = waited.map_err(|_| invalid("`=waited` must be a number of milliseconds"))?;
+        // A claim that has ended waits for nothing.
+        let held_up = variables.remove(HOLDS_UP).flatten().and_then(|id| self.claims.get(&id).ok());
         let surroundings = Surroundings {
+            held_up: held_up.as_ref().map(|claim| &claim.call),
             waited: Duration::from_millis(waited),
             variant: variant.transpose()?,
             is_resumed: variables.remove(RESUMED).is_some(),

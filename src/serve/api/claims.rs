@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -139,7 +140,12 @@ impl Claim {
         Ok(http::whole(StatusCode::NO_CONTENT, "application/json", Bytes::new()))
     }
 
-    pub(super) fn commit(&self, Commit { value }: Commit) -> Responded {
+    /// The pause is in the query, because a node of 490660e6 refuses unknown fields.
+    pub(super) fn commit(&self, Commit { value }: Commit, query: &str) -> Responded {
+        if let Some(millis) = query.split('&').find_map(|it| it.strip_prefix("paused=")) {
+            let invalid = |_| ApiError::Invalid("`paused` must be a number of milliseconds".into());
+            self.call.note_pause(Duration::from_millis(millis.parse().map_err(invalid)?));
+        }
         let value = Encoded::from_tagged_result(value).map_err(ApiError::Invalid)?;
         if self.unfinished.load(Ordering::SeqCst) > 0 {
             self.call.note_unfinished_call();

@@ -112,7 +112,7 @@ impl Api {
                 let (mut result, attachments) =
                     parse_attached::<Commit>(&head.headers, body).await?;
                 result.value.attach(attachments);
-                self.calls.claims.get(id)?.commit(result)
+                self.calls.claims.get(id)?.commit(result, head.uri.query().unwrap_or_default())
             }
             (&Method::POST, [route @ ("programs" | "map")]) => {
                 let (asked, attachments) =

@@ -62,6 +62,15 @@ impl Caller {
         }
     }
 
+    /// Ends the wait for the first poll of a call, unless that is not in this tool's own code.
+    pub(in crate::tools) fn hand_over_to(self, poller: &Self) {
+        if let (Some(own), Some(other)) = (&self.0, &poller.0)
+            && Arc::ptr_eq(&own.tracked, &other.tracked)
+        {
+            self.finish();
+        }
+    }
+
     fn finish(&self) {
         if let Some(call) = &self.0 {
             call.tracked().finish();

@@ -219,7 +219,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     return Ok(Found::alone(question, true));
                 }
                 _ if question.request.class != Class::Observed => {
-                    return Box::pin(self.claim_anew(hit)).await;
+                    return Box::pin(self.claim_anew(hit, asked)).await;
                 }
                 Verdict::TooOld => earliest,
                 Verdict::Outdated | Verdict::Uncheckable => {
@@ -289,13 +289,19 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 
     /// Claims the replacement of a reproducible answer that is too old. Of such answers the first
     /// wins, so the old one stays in use until it is retracted.
-    async fn claim_anew(&self, old: Hit) -> Result<Found, EvalError> {
-        let (replaced, question) = (Some(old.key()), old.question);
+    async fn claim_anew(&self, old: Hit, asked: &Asked) -> Result<Found, EvalError> {
+        let mut replaced = Some(old.key());
+        let question = old.question;
         let anew = question.request.clone().answer_from(AnswerFrom::ComputedOnly);
         let turn = match answer_or_turn(self.host.lookup_or_claim(anew, Terms::default()).await)? {
             Ok(answer) if self.is_of_retracted_run(&answer).await? => Turn::Abandoned,
             Ok(answer) if Dependency::decode_list(&answer.reply).is_none() => {
-                return Ok(Found::Hit(Hit { question, answer }));
+                if self.judge_recent(&answer, asked).await? == Verdict::Usable {
+                    return Ok(Found::Hit(Hit { question, answer }));
+                }
+                // That run has stood still, so its answer is the one to replace now.
+                replaced = Some((question.id, answer.reply.answer()));
+                Turn::Abandoned
             }
             // Another caller has replaced it, so the next walk finds that.
             Ok(_) => Turn::Abandoned,

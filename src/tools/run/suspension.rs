@@ -1,10 +1,9 @@
-//! Notices that the machine has slept during a run.
+//! Measures how long the machine has slept during a run.
 //!
 //! An answer is dated at the end of its run. What the tool has read before a long sleep would
-//! therefore pass for new.
+//! therefore pass for new, unless that time is added to its age.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::client::Host;
@@ -12,35 +11,50 @@ use crate::node::{Pending, unix_micros};
 
 /// A busy machine can make a timer this late.
 const MIN_SUSPENSION: Duration = Duration::from_secs(20);
+const BEAT: Duration = Duration::from_secs(5);
 
-/// Measures the pauses between its beats on the wall clock, which goes on during a sleep.
+/// Measures the gaps between its beats on the wall clock, which goes on during a sleep.
 struct Pulse {
-    last: AtomicU64,
-    longest: AtomicU64,
+    last_micros: u64,
+    slept: Duration,
 }
 
 impl Pulse {
-    /// Returns the longest pause so far.
-    fn beat(&self) -> Duration {
-        let now = unix_micros();
-        // The pause is noted first, so that a beat on another thread cannot miss it.
-        self.longest.fetch_max(now.saturating_sub(self.last.load(SeqCst)), SeqCst);
-        self.last.store(now, SeqCst);
-        Duration::from_micros(self.longest.load(SeqCst))
+    /// Returns the sum of the long gaps so far.
+    fn beat(&mut self, now_micros: u64) -> Duration {
+        let gap = Duration::from_micros(now_micros.saturating_sub(self.last_micros));
+        if gap > MIN_SUSPENSION {
+            self.slept += gap;
+        }
+        self.last_micros = now_micros;
+        self.slept
     }
 }
 
-/// Awaits a run. Also returns whether this process has stood still for longer than `max_age`.
-pub(super) async fn watch<T>(host: &Host, run: impl Future<Output = T>) -> (T, bool) {
-    let Some(max_age) = host.age_limit() else { return (run.await, false) };
-    let limit = max_age.max(MIN_SUSPENSION);
-    let pulse = Arc::new(Pulse { last: unix_micros().into(), longest: 0.into() });
-    let shared = Arc::clone(&pulse);
+/// Awaits a run. Also returns how long this process has stood still meanwhile.
+pub(super) async fn watch<T>(host: &Host, run: impl Future<Output = T>) -> (T, Duration) {
+    let pulse = Arc::new(Mutex::new(Pulse { last_micros: unix_micros(), slept: Duration::ZERO }));
+    let beat = move || pulse.lock().unwrap_or_else(PoisonError::into_inner).beat(unix_micros());
+    let last_beat = beat.clone();
     // In a task of its own, since the tool may block its thread.
-    let _beating = Pending::spawn(host.own_runtime(), async move {
-        while shared.beat() <= limit {
-            tokio::time::sleep((limit / 4).min(Duration::from_mins(1))).await;
+    let _beating = Pending::<()>::spawn(host.own_runtime(), async move {
+        loop {
+            tokio::time::sleep(BEAT).await;
+            beat();
         }
     });
-    (run.await, pulse.beat() > limit)
+    (run.await, last_beat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_long_gaps_add_up() {
+        let mut pulse = Pulse { last_micros: 0, slept: Duration::ZERO };
+        for (now, slept) in [(5, 0), (25, 0), (55, 30), (10, 30), (110, 130)] {
+            assert_eq!(pulse.beat(now * 1_000_000).as_secs(), slept, "at {now}");
+        }
+    }
 }

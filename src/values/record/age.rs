@@ -4,6 +4,8 @@
 //! new record that would not be the latest by its own clock, because another clock was ahead. Such
 //! a record also has the real time, from which its age counts.
 //!
+//! The age of a run that has stood still counts from when it would have ended otherwise.
+//!
 //! The encoding of records cannot grow, so that time is in `fuel`, which no release interprets.
 
 #![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes ask for ages"))]
@@ -38,7 +40,7 @@ impl Record {
         self.age(now).is_some_and(|age| age <= max_age)
     }
 
-    /// What the producer's clock showed when it made the record.
+    /// What the producer's clock showed when it made the record, less the pauses of its run.
     pub(crate) fn made_at(&self) -> u64 {
         real_time(self.fuel, self.observed_at)
     }
@@ -62,8 +64,14 @@ impl Facts {
     /// Keeps the real time `now` for the record of these facts, if that is dated later.
     pub(crate) fn note_postdating(&mut self, now: u64, observed_at: u64) {
         if observed_at.saturating_sub(now) >= MIN_POSTDATING {
-            self.fuel = Some(now.max(EARLIEST_TIME));
+            self.fuel = Some(self.made_at(now).max(EARLIEST_TIME));
         }
+    }
+
+    /// Makes the record of a run that ends `now` older by the time that it has stood still.
+    pub(crate) fn note_pause(&mut self, now: u64, paused: Duration) {
+        let micros = u64::try_from(paused.as_micros()).unwrap_or(u64::MAX);
+        self.note_postdating(now.saturating_sub(micros), now);
     }
 }
 
@@ -95,6 +103,16 @@ mod tests {
             assert_eq!(record.age(NOW), seconds.map(Duration::from_secs), "{clock} {observed_at}");
             assert_eq!(record.is_fresh(NOW, Duration::from_secs(2)), seconds == Some(0));
             assert_eq!(record.reply_with([]).facts.fuel, None);
+        }
+    }
+
+    #[test]
+    fn a_pause_adds_to_the_age_even_if_the_record_is_postdated() {
+        for observed_at in [NOW, NOW + 60 * SECOND] {
+            let mut facts = Facts::default();
+            facts.note_pause(NOW, Duration::from_secs(7));
+            facts.note_postdating(NOW, observed_at);
+            assert_eq!(facts.made_at(observed_at), NOW - 7 * SECOND);
         }
     }
 

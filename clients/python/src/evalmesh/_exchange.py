@@ -44,6 +44,12 @@ _CHANGED = "its arguments were changed during the call; copy them before changin
 
 class Exchange:
     is_closed = False
+    # Whether the function has returned a generator or coroutine.
+    has_lazy_result = False
+    # For how long the run has stood still. The node adds that to the age of its answer.
+    paused_seconds = 0.0
+    # The claim of a stream that cannot go on during this call.
+    holds_up: str | None = None
     _has_children = False
     _is_volatile = False
     # Whether the claim ended during the run: the node exited, or another caller was faster.
@@ -68,27 +74,31 @@ class Exchange:
         self._delivered = Delivered(tool.name)
         self.pending = Pending()
         self._parent: Exchange | None = _runs.parent()
+        maker: Exchange | None = _runs.current.get()
+        home = maker if maker and maker.has_lazy_result else self._parent
         try:
-            is_taped = bool(self._parent and self._parent._is_taped())
+            is_taped = bool(home and home._is_taped())
             self._asked = tool.request(args, kwargs, is_taped)
             self.request, self._root = self._asked.body, self._asked.root
         except BaseException:
             if self._parent:
                 self._parent._is_volatile = True
             raise
-        if self._parent and is_taped:
+        if home and is_taped:
             # The node knows that too, but only while the enclosing call has its claim.
-            self.request["tape"] = self._parent._tape()
+            self.request["tape"] = home._tape()
         # Other tasks run during the lookup, but not before the first `await` of a plain coroutine.
         self._snapshot = tool.snapshot(args, kwargs) if self.is_memoised and not blocking else None
         # As its lookup finds it. What the function makes of it is part of its code.
         self._decimals = _inputs.value(_inputs.DECIMALS, is_taped)
         self._modules = len(sys.modules)
         self._inherited: dict[str, Any] = {}
-        if parent := self._parent:
-            self._inherited = _nested.inherited(self.request, parent.request | parent._inherited)
+        if home:
+            self._inherited = _nested.inherited(self.request, home.request | home._inherited)
+        if home is not self._parent:
+            self.request |= self._inherited
         if "dir" not in self.request:
-            self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
+            self.request["dir"] = home.request["dir"] if home else os.getcwd()
         self.began, self._variant = _runs.next_number(), tool.variant
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
@@ -207,6 +217,8 @@ class Exchange:
         if self._made:
             body["env"]["=waited"] = str(int((time.monotonic() - self._started) * 1000))
         self._made = _nested.Made(self.request | {"env": body["env"]})
+        if self.holds_up:
+            body["env"] = body["env"] | {"=holds-up": self.holds_up}
         try:
             return await _node.post("/v1/calls", body, self._blocking)
         except Error as error:
@@ -398,7 +410,7 @@ class Exchange:
         try:
             path = f"/v1/claims/{claim[1]}/{what}"
             # The node takes no attachments with items.
-            sent = body if what == "commit" else to_json(body)
+            sent = body if what.startswith("commit") else to_json(body)
             return await (await _http.post(claim[0], path, sent, blocking)).json() or {}
         except Error as error:
             self._claim = None
@@ -532,6 +544,8 @@ class Exchange:
 
     async def _record(self, data: Any) -> Any:
         """Returns the `end` event, if there is one. Tries a new node if the first one is lost."""
+        if self._watch:
+            self.paused_seconds += self._watch.suspended_seconds()
         try:
             return await self._commit(data)
         except Unavailable:
@@ -562,7 +576,8 @@ class Exchange:
     async def _commit(self, data: Any) -> Any:
         if self._is_volatile:
             await self._tell("read", {"kind": "volatile"}, self._blocking)
-        await self._tell("commit", {"value": data}, self._blocking)
+        paused = max(0, int(self.paused_seconds * 1000))
+        await self._tell(f"commit?paused={paused}", {"value": data}, self._blocking)
         if self._response is None:
             return None
         name, end = await self._next_claim_or_end()

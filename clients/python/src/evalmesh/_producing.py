@@ -8,6 +8,7 @@ import contextlib
 import contextvars
 import os
 import time
+import weakref
 from collections.abc import Iterator
 
 from ._errors import warn_once
@@ -18,14 +19,13 @@ from ._values import to_json
 _STALLED_SECONDS = 5.0
 # So long may an event loop take to close a generator that its consumer has dropped.
 _CLOSING_SECONDS = 0.1
-# Even a quick consumer may take so long for all items.
-_MIN_PAUSE_SECONDS = 1.0
 _POLL_SECONDS = 0.01
 # Calls that differ only in these may wait for each other.
 _NOT_IN_QUESTION = ("policy", "dir", "max_age", "accept", "strict")
 
 # The streams that the present task consumes, or the one that has started it.
-_consumed: "contextvars.ContextVar[tuple[object, ...]]" = contextvars.ContextVar("read", default=())
+_consumed: "contextvars.ContextVar[tuple[weakref.ref[Producing], ...]]"
+_consumed = contextvars.ContextVar("read", default=())
 _by_question: "dict[str, list[Producing]]" = {}
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_by_question.clear)
@@ -44,6 +44,19 @@ def withdraw_own_runs(forgetting: Exchange) -> None:
             run.withdraw()
 
 
+def held_up_by(call: Exchange, consumer: object) -> str | None:
+    """The claim of the last stream that cannot go on during a call, since its consumer makes it.
+
+    The earlier ones have told the node that they wait for it, and so have the call's callers.
+    """
+    for stream in reversed(_consumed.get()):
+        if (it := stream()) and it._consumer == consumer and it._paused_at is not None:
+            run, callers = it._exchange, call.stack()[1:]
+            if run.claim and (not callers or callers[0] in run.stack()):
+                return run.claim[1]
+    return None
+
+
 class Producing:
     """A call of a stream. It is entered while its generator exists."""
 
@@ -52,8 +65,7 @@ class Producing:
         self._consumer, self._exchange = consumer, exchange
         self._question = _question(exchange)
         self._paused_at: float | None = None
-        self._paused_seconds = 0.0
-        self._mark = object()
+        self._mark = weakref.ref(self)
 
     async def avoid_deadlock(self) -> None:
         """Leaves either this call uncached, or another of its question that is waiting for it."""
@@ -93,20 +105,12 @@ class Producing:
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """While the consumer has an item."""
-        self._paused_at = since = time.time()
+        self._paused_at = since = time.monotonic()
         try:
             yield
         finally:
             self._paused_at = None
-            self._paused_seconds += time.time() - since
-            self._check_age()
-
-    def _check_age(self) -> None:
-        """The answer is dated at its end, which the consumer has put off."""
-        request = self._exchange.request
-        max_age = None if "tape" in request else request.get("max_age")
-        if max_age is not None and self._paused_seconds > max(max_age, _MIN_PAUSE_SECONDS):
-            self._exchange.pending.doubt = "its consumer has held it up for more than its `max_age`"
+            self._exchange.paused_seconds += time.monotonic() - since
 
     def __enter__(self) -> None:
         # Nobody waits for the runs of other policies.

@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import inspect
+import os
 import sys
 import threading
 import types
@@ -16,7 +17,7 @@ from ._definition import NO_KEY, Answer, Definition, Options
 from ._errors import Error
 from ._exchange import Exchange
 from ._http import finish
-from ._producing import Producing, withdraw_own_runs
+from ._producing import Producing, held_up_by, withdraw_own_runs
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -26,6 +27,7 @@ Q = ParamSpec("Q")
 T = TypeVar("T")
 R = TypeVar("R")
 Args = tuple[Any, ...]
+_LAZY = (types.GeneratorType, types.AsyncGeneratorType, types.CoroutineType)
 
 
 class Tool(Protocol[P, R]):
@@ -226,19 +228,18 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
             return exchange.answer
         with _runs.occupying(exchange):
             value = exchange.start()
-        return finish(exchange.commit(value))
+        return finish(exchange.commit(_continued_in(exchange, value)))
 
 
 async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
     with _begin(tool, args, kwargs, blocking=False) as exchange:
-        _concurrency.end_with_loop(exchange)
         async with exchange.permit():
             await exchange.look_up()
             if exchange.answer:
                 return exchange.answer
             with exchange.running(), _noting_cancellation(exchange):
                 value = await exchange.start()
-            return await exchange.commit(value)
+            return await exchange.commit(_continued_in(exchange, value))
 
 
 @contextlib.contextmanager
@@ -263,7 +264,29 @@ def _noting_cancellation(exchange: Exchange) -> Generator[None, None, None]:
 def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool) -> Exchange:
     exchange = Exchange(tool, args, kwargs, blocking)
     _concurrency.check_nesting(tool.name, exchange.stack())
+    exchange.holds_up = held_up_by(exchange, _consumer(blocking))
+    if not blocking:
+        _concurrency.end_with_loop(exchange)
     return exchange
+
+
+def _consumer(blocking: bool) -> object:
+    """The thread or task that waits for a call."""
+    if blocking:
+        return threading.get_ident()
+    import asyncio
+
+    return asyncio.current_task()
+
+
+def _continued_in(run: Exchange, result: Any) -> Any:
+    """A generator or coroutine that a tool returns begins after that, but keeps its settings."""
+    if not isinstance(result, _LAZY):
+        return result
+    if run.request["dir"] == os.getcwd() and "tape" not in run.request and not run.accepted():
+        return result
+    run.has_lazy_result = True
+    return _runs.continue_in(run, result)
 
 
 def _refuse_input(tool: Definition, sent: object) -> None:
@@ -275,7 +298,7 @@ def _refuse_input(tool: Definition, sent: object) -> None:
 
 def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[Any, Any, Any]:
     with _begin(tool, args, kwargs, blocking=True) as exchange:
-        producing = Producing(threading.get_ident(), exchange)
+        producing = Producing(_consumer(blocking=True), exchange)
         finish(producing.avoid_deadlock())
         while items := finish(exchange.look_up()):
             _refuse_input(tool, (yield items[0]))
@@ -302,10 +325,8 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
 async def _stream_async(
     tool: Definition, args: Args, kwargs: dict[str, Any]
 ) -> AsyncGenerator[Any, Any]:
-    import asyncio
-
     with _begin(tool, args, kwargs, blocking=False) as exchange:
-        producing = Producing(asyncio.current_task(), exchange)
+        producing = Producing(_consumer(blocking=False), exchange)
         await producing.avoid_deadlock()
         while items := await exchange.look_up():
             _refuse_input(tool, (yield items[0]))

@@ -1,0 +1,49 @@
+/**
+ * Measures how long a run stands still.
+ *
+ * An answer is dated at the end of its run, so the node adds that time to its age.
+ */
+
+// Not the global ones, which a test may have replaced.
+import { clearInterval, setInterval } from "node:timers";
+
+import { unwatched } from "./timeouts.js";
+
+/** A busy machine can make a timer this late. */
+const MIN_SUSPENSION_MILLIS = 20_000;
+const BEAT_MILLIS = 1000;
+
+/** Its clock may stop while the machine sleeps. The node notices that itself. */
+export class Pauses {
+  #millis = 0;
+  #since = performance.now();
+  #isPaused = false;
+  #timer?: NodeJS.Timeout;
+
+  /** Counts the suspensions of this process, until `stop`. */
+  start(): void {
+    this.#since = performance.now();
+    this.#timer = unwatched(() => setInterval(() => this.#beat(), BEAT_MILLIS).unref());
+  }
+
+  /** Says whether the run waits for the consumer of its stream. */
+  setPaused(isPaused: boolean): void {
+    this.#beat();
+    this.#isPaused = isPaused;
+  }
+
+  /** Returns the milliseconds in all. */
+  stop(): number {
+    this.#beat();
+    clearInterval(this.#timer);
+    this.#timer = undefined;
+    return Math.floor(this.#millis);
+  }
+
+  #beat(): void {
+    if (!this.#timer) return;
+    const gap = Math.max(0, performance.now() - this.#since);
+    if (this.#isPaused || gap > MIN_SUSPENSION_MILLIS) this.#millis += gap;
+    this.#since += gap;
+  }
+}
