@@ -18,6 +18,7 @@ use crate::id::{ContentId, Digest};
 use crate::identity::Signer;
 use crate::message::Retraction;
 use crate::record::{Record, Trace};
+use crate::reply::Facts;
 
 /// The records that a cutoff is about.
 #[derive(Debug, Clone, Copy)]
@@ -96,16 +97,11 @@ impl Cassette {
         })
     }
 
-    /// The date for this node's record of a run that ends `now`, as far as cutoffs decide it.
+    /// The date for this node's record of a run that ends `now`, by its pauses and the cutoffs.
     ///
     /// A cutoff from during the run must cover the record, since the run may have seen the world as
     /// it was before. One from a clock that is ahead must not.
-    pub(crate) fn date_among_cutoffs(
-        &self,
-        trace: Option<&Trace>,
-        took: Duration,
-        now: u64,
-    ) -> u64 {
+    pub(crate) fn date_among_cutoffs(&self, trace: Option<&Trace>, facts: &Facts, now: u64) -> u64 {
         let has_say = |it: &Cutoff| {
             let set = self.inner.retractions.read();
             it.retraction.concerns(self.inner.ledger.node())
@@ -114,8 +110,8 @@ impl Cassette {
         let times = self.cutoffs(trace).into_iter().filter(has_say).map(|it| it.retraction.until);
         match times.max() {
             Some(until) if until >= now => until.saturating_add(1),
-            Some(until) if Duration::from_micros(now - until) < took => until,
-            _ => now,
+            Some(until) if Duration::from_micros(now - until) < facts.duration => until,
+            _ => facts.made_at(now),
         }
     }
 

@@ -159,9 +159,10 @@ impl Cassette {
     /// Turns the present time in the metadata of a new record into its [`Self::observed_at`].
     pub(crate) fn date(&self, metadata: &mut Observation, facts: &mut Facts) {
         let now = metadata.observed_at;
-        let earliest = self.date_among_cutoffs(metadata.trace.as_ref(), facts.duration, now);
+        let earliest = self.date_among_cutoffs(metadata.trace.as_ref(), facts, now);
         // A run that was cut off must not come after the answer that has replaced it.
-        metadata.observed_at = if earliest < now {
+        let is_cut_off = earliest < now && earliest != facts.made_at(now);
+        metadata.observed_at = if is_cut_off {
             earliest
         } else {
             self.observed_at(metadata.request, &metadata.class, earliest)

@@ -4,7 +4,7 @@
 //! other callers too, they are also sent to the node. In the end they are part of the reply.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use crate::client::Host;
@@ -60,6 +60,30 @@ impl Unshared {
         } else {
             tools.remove(tool);
         }
+    }
+}
+
+/// The questions for which other programs are running a generator.
+#[derive(Default)]
+pub(super) struct Generators(Mutex<Vec<Weak<ContentId>>>);
+
+impl Generators {
+    pub(super) fn of(host: &Host) -> Arc<Self> {
+        host.tool_definitions().get()
+    }
+
+    /// Has the question until the result is dropped.
+    pub(super) fn add(&self, id: ContentId) -> Arc<ContentId> {
+        let id = Arc::new(id);
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|it| it.strong_count() > 0);
+        all.push(Arc::downgrade(&id));
+        id
+    }
+
+    pub(super) fn has(&self, id: ContentId) -> bool {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter().filter_map(Weak::upgrade).any(|it| *it == id)
     }
 }
 

@@ -53,7 +53,7 @@ pub use self::call::Call;
 pub use self::call::command::Command;
 #[cfg(feature = "sim")]
 pub(crate) use self::call::command::stand_in::{StandIn, StandIns};
-use self::call::direct::Caller;
+use self::call::direct::{Caller, Unpolled};
 #[cfg(feature = "cli")]
 pub(crate) use self::encoding::Any;
 pub(crate) use self::encoding::Encoded;
@@ -472,13 +472,10 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
 
     /// Calls the tool, or returns what it returned earlier for equal arguments and equal files.
     pub fn call(&self, arguments: &A) -> impl Future<Output = Result<Called<T>, ToolFailure<E>>> {
-        // Counted at once, since a deadline that has passed may drop it before its first poll.
-        let maker = Caller::current();
-        maker.begin();
+        let made = Unpolled::new();
         async move {
-            let caller = Caller::current();
+            let caller = made.poll();
             caller.begin();
-            maker.hand_over_to(&caller);
             let (reply, origin, question) = caller.answer(self, Encoded::new(arguments)?).await?;
             let result = decode(&reply, origin, question.map(|question| question.id));
             caller.receive(&result);
@@ -489,8 +486,12 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// Returns the recorded result without running the tool. On a miss, the error says whether the
     /// arguments are new, a dependency differs, or the answer was retracted, for example by
     /// `forget`.
-    pub async fn lookup(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
-        self.for_one_call(Policy::Replay).call(arguments).await
+    pub fn lookup(&self, arguments: &A) -> impl Future<Output = Result<Called<T>, ToolFailure<E>>> {
+        let made = Unpolled::new();
+        async move {
+            made.poll();
+            self.for_one_call(Policy::Replay).call(arguments).await
+        }
     }
 
     /// Retracts the answers for these arguments and the current files, so that the next call runs
@@ -508,8 +509,15 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     }
 
     /// Runs the tool unconditionally. The result replaces those recorded for the same inputs.
-    pub async fn refresh(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
-        self.for_one_call(Policy::WriteOnly).call(arguments).await
+    pub fn refresh(
+        &self,
+        arguments: &A,
+    ) -> impl Future<Output = Result<Called<T>, ToolFailure<E>>> {
+        let made = Unpolled::new();
+        async move {
+            made.poll();
+            self.for_one_call(Policy::WriteOnly).call(arguments).await
+        }
     }
 }
 

@@ -36,7 +36,7 @@ use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
 use super::function::Function;
 use super::identity::Identity;
-use super::items::{Audience, Unshared};
+use super::items::{Audience, Generators, Unshared};
 use super::nested::has_unchecked_calls;
 use super::question::{CallStack, Question};
 use super::tape::{Entry, Heading, Tape};
@@ -473,13 +473,15 @@ impl Run {
         if let Some(watcher) = &self.watcher {
             watcher.send_replace(Source::Own(id, Arc::clone(&live)));
         }
+        let is_generator = self.workspace.is_foreign() && self.watcher.is_some();
+        let _listed = is_generator.then(|| Generators::of(&self.host).add(id));
         let audience = || self.audience(&tracked());
         let mut reply = tokio::select! {
             biased;
             reply = running => reply,
             never = items::forward(&self.host, id, &live, audience), if self.has_claim => never,
         }?;
-        if self.workspace.is_foreign() && self.watcher.is_some() && reply.status.is_ok() {
+        if is_generator && reply.status.is_ok() {
             let tracked = tracked();
             Unshared::of(&self.host).set(self.name(), tracked.is_volatile || tracked.has_asked());
         }

@@ -5,7 +5,7 @@
  */
 
 import { setTimeout } from "node:timers/promises";
-import { isDeepStrictEqual } from "node:util";
+import { isDeepStrictEqual, types } from "node:util";
 
 import { NOTICE_MILLIS, noteAbandoned, takeAbandoned } from "./abandoned.js";
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
@@ -51,14 +51,13 @@ interface End {
 const HEAD_START_MILLIS = 1000;
 /** How many ends of its node a waiting caller outlasts. One may end at every start. */
 const MAX_RETRIES = 7;
+const IS_GENERATOR =
+  "it is a generator, whose calls come too late to get the tool's directory and tape; yield its " +
+  "items instead";
 
 export class Exchange {
   answer?: Answer<unknown>;
   isClosed = false;
-  /** Whether the function has returned a generator. */
-  hasLazyResult = false;
-  /** Delays a call at any level below this one. `callers` are the runs in between. */
-  beforeNestedCall?: (inner: Definition, callers: Exchange[]) => Promise<void>;
   readonly timing = new Timing();
   readonly pauses = new Pauses();
   readonly question: Question;
@@ -69,9 +68,7 @@ export class Exchange {
   /** The request with the key of version 0.1, while that is the one to send. */
   #former?: string;
   #parent?: Exchange;
-  /** The run whose code makes this call. Unlike the parent, it may have ended. */
-  #maker?: Exchange;
-  readonly #inherited: Options;
+  readonly #inherited: Options = {};
   #made?: Made;
   readonly #started = performance.now();
   #response?: Response;
@@ -84,7 +81,7 @@ export class Exchange {
   #isLost = false;
   /** Whether this side has abandoned the claim, while the node is still there. */
   #hasGivenUp = false;
-  #hasChildren = false;
+  hasChildren = false;
   /** The nested calls whose results the function has not been given. */
   readonly #openChildren = new Set<Exchange>();
   /** How many reads of files have not given the function their outcome. */
@@ -108,13 +105,10 @@ export class Exchange {
     }
     // Work that outlives its run belongs to the next one around that.
     let parent = current.getStore();
-    if (parent instanceof Exchange) this.#maker = parent;
     while (parent instanceof Exchange && parent.isClosed) parent = parent.#parent;
-    if (parent instanceof Exchange) [this.#parent, parent.#hasChildren] = [parent, true];
-    const home = this.#maker?.hasLazyResult ? this.#maker : this.#parent;
-    this.#dir = tool.options.dir ?? (home ? home.#dir : process.cwd());
-    this.#tape = (home && home.#tape) ?? tapeOf(tool.options);
-    this.#inherited = inherited(tool.options, home ? home.#settings : {});
+    if (parent instanceof Exchange) [this.#parent, parent.hasChildren] = [parent, true];
+    this.#dir = tool.options.dir ?? (this.#parent ? this.#parent.#dir : process.cwd());
+    this.#tape = (this.#parent && this.#parent.#tape) ?? tapeOf(tool.options);
     try {
       this.question = new Question(tool, args, this.#dir, this.#tape);
     } catch (error) {
@@ -123,6 +117,7 @@ export class Exchange {
     }
     const outer = this.#parent;
     if (!outer) return;
+    this.#inherited = inherited(tool.options, { ...outer.#tool.options, ...outer.#inherited });
     outer.#openChildren.add(this);
     this.setAwaited(true);
     outer.#dependOn(this);
@@ -145,21 +140,12 @@ export class Exchange {
     void this.#read({ kind: "env", name, value });
   }
 
-  get #settings(): Options {
-    return { ...this.#tool.options, ...this.#inherited };
-  }
-
-  /** Waits until the streams around this call want it. */
-  async untilWanted(): Promise<void> {
-    const callers: Exchange[] = [];
-    for (let run = this.#maker; run; run = run.#parent) {
-      if (run.beforeNestedCall) await run.beforeNestedCall(this.#tool, [...callers]);
-      callers.push(run);
-    }
-  }
-
   get isMemoised(): boolean {
     return this.#tool.isMemoised;
+  }
+
+  get isVolatile(): boolean {
+    return this.#isVolatile;
   }
 
   get hasClaim(): boolean {
@@ -175,13 +161,10 @@ export class Exchange {
   }
 
   close(): void {
-    this.#hangUp();
+    this.withdraw();
     if (!this.isClosed) this.#stopWatching?.();
     this.isClosed = true;
     this.pauses.stop();
-    // Or calls that each schedule the next one would all be kept.
-    this.#maker = undefined;
-    void this.#resumed?.then((response) => response?.close());
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);
     this.setAwaited(false);
@@ -330,6 +313,8 @@ export class Exchange {
 
   /** Lets the function go on unrecorded, so that nobody waits for it. */
   withdraw(): void {
+    void this.#resumed?.then((response) => response?.close());
+    this.#resumed = undefined;
     this.#hangUp();
     this.#isLost = false;
   }
@@ -361,7 +346,7 @@ export class Exchange {
     if (json === undefined) return this.answer;
     this.#checkModules();
     const hasInputs = this.#reads.some(([read]) => !isOfModule(read.name));
-    if (isTracked && !hasInputs && !this.#hasChildren) {
+    if (isTracked && !hasInputs && !this.hasChildren) {
       if (this.#reads.length > 0) this.#isVolatile = true;
       warnOnce(
         `the tool \`${name}\` is not cached, because it reads nothing through its \`Call\`; add ` +
@@ -413,7 +398,7 @@ export class Exchange {
 
   /** Claims the call from the next node, so that those who wait for it go on waiting. */
   #resume(): void {
-    if (this.answer || this.isClosed) return;
+    if (this.answer || !(this.#claim || this.#isLost)) return;
     this.#resumed = post("/v1/calls", this.#body(true)).catch(() => undefined);
     void this.#resumed.then((response) => response?.onBroken(() => this.#resume()));
   }
@@ -427,14 +412,14 @@ export class Exchange {
 
   #giveUp(reason: unknown): void {
     this.#hasGivenUp = !hasKind(reason, "unavailable");
-    this.#hangUp();
-    this.#isLost = false;
+    this.withdraw();
     warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${messageOf(reason)}`);
   }
 
   /** The JSON of a result or item, if it is to be recorded. */
   #encode(value: unknown): string | undefined {
     return this.#ifRecorded(() => {
+      if (types.isGeneratorObject(value)) throw new TypeError(IS_GENERATOR);
       const { json, isPortable } = encodeResult(value);
       this.question.checkResult(json);
       if (this.#tool.isShared && !isPortable) this.#trackOwn(JAVASCRIPT);
@@ -470,8 +455,7 @@ export class Exchange {
     const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...repeated };
     if (outer?.isMemoised) this.#made = { request: this.question.replayed, env };
     // The node passes settings on only from a caller that has its claim.
-    const isPassedOn = parent && !this.#maker?.hasLazyResult;
-    const rest = JSON.stringify({ env, parent, ...(isPassedOn ? {} : this.#inherited) });
+    const rest = JSON.stringify({ env, ...(parent ? { parent } : this.#inherited) });
     return `{${this.#former ?? this.question.request},${rest.slice(1)}`;
   }
 

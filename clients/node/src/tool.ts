@@ -1,14 +1,12 @@
 /** `tool`, and the two kinds of functions that it makes. */
 
 import { clearInterval, setInterval } from "node:timers";
-import { types } from "node:util";
 
 import type { Call } from "./call.js";
 import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./definition.js";
 import { define, keysOf, withOptions } from "./definition.js";
 import { Exchange } from "./exchange.js";
-import type { AnyGenerator } from "./producer.js";
-import { Producer, STALLED_MILLIS, TAKES_NO_VALUE, producers } from "./producer.js";
+import { type AnyGenerator, Producer, TAKES_NO_VALUE, producers } from "./producer.js";
 import { unwatched } from "./timeouts.js";
 import { tools } from "./walk.js";
 
@@ -66,7 +64,7 @@ function callable(definition: Definition): object {
     forget: async (...args: unknown[]) => {
       const exchange = new Exchange(definition, args);
       // The node waits for a run under way, whose consumer may be this very caller.
-      void producers.get(exchange.question.withoutPolicy)?.giveWay();
+      producers.get(exchange.question.withoutPolicy)?.withdraw();
       return exchange.forget();
     },
   };
@@ -76,10 +74,9 @@ function callable(definition: Definition): object {
   const answer = async (...args: unknown[]) => {
     const exchange = new Exchange(definition, args);
     try {
-      await unwatched(() => exchange.untilWanted());
       return await exchange.withPermit(async () => {
         await exchange.lookUp();
-        return exchange.answer ?? exchange.commit(continuedIn(exchange, await exchange.start()));
+        return exchange.answer ?? exchange.commit(await exchange.start());
       });
     } finally {
       exchange.close();
@@ -89,38 +86,31 @@ function callable(definition: Definition): object {
   return Object.assign(value, methods, { answer });
 }
 
-/** A generator that a tool returns begins after that tool, but keeps its directory and tape. */
-function continuedIn(run: Exchange, result: unknown): unknown {
-  if (!types.isGeneratorObject(result)) return result;
-  run.hasLazyResult = true;
-  const next = result.next.bind(result);
-  const value = (sent: unknown) => run.running(() => next(sent));
-  Reflect.defineProperty(result, "next", { value, configurable: true, writable: true });
-  return result;
-}
+/** How often a call that waits for an item tells the run of its stream in this process. */
+const ASK_MILLIS = 100;
 
 /** Ends the streams that were dropped without `return`. Others may wait for them. */
-const dropped = new FinalizationRegistry<Producer>((producer) => void producer.abandon());
+const dropped = new FinalizationRegistry<Producer>((producer) => producer.abandon());
 
 async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<unknown, unknown> {
-  // Only this generator refers to it.
-  const consumer = {};
+  // Only this generator refers to it, and those that have waited for its items.
+  const consumer = new Set<object | undefined>();
   const exchange = new Exchange(definition, args);
   const request = exchange.question.withoutPolicy;
   const policy = exchange.question.policy ?? "normal";
-  let unfollow: (() => void) | undefined;
-  const follow = (): void => {
-    if (policy !== "disabled") unfollow ??= producers.get(request)?.follow();
-  };
   const lookUp = () => {
-    // The run that it waits for may have begun after this call.
-    const timer = setInterval(follow, STALLED_MILLIS).unref();
+    const since = performance.now();
+    const ask = (): void => {
+      const other = policy === "disabled" ? undefined : producers.get(request);
+      consumer.add(other?.consumer.deref());
+      other?.serve(exchange, since);
+    };
+    ask();
+    const timer = setInterval(ask, ASK_MILLIS).unref();
     return exchange.lookUp().finally(() => clearInterval(timer));
   };
   let producer: Producer | undefined;
   try {
-    await unwatched(() => exchange.untilWanted());
-    follow();
     for (let next; (next = await unwatched(lookUp));) {
       exchange.setAwaited(false);
       if ((yield next.item) !== undefined) throw new TypeError(TAKES_NO_VALUE);
@@ -129,7 +119,7 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
     if (exchange.answer) return exchange.answer.value;
     // An observation would be paid for, and then hardly begin with the same items.
     if (definition.isObserved) exchange.delivered.end();
-    producer = new Producer(exchange, definition);
+    producer = new Producer(exchange, definition, new WeakRef(consumer));
     // Nobody waits for other runs, so they must not run ahead.
     const isShared = definition.isMemoised && ["normal", "once"].includes(policy);
     if (isShared && exchange.hasClaim) producers.set(request, producer);
@@ -149,7 +139,6 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
       step = producer.next(sent);
     }
   } finally {
-    unfollow?.();
     dropped.unregister(consumer);
     if (producers.get(request) === producer) producers.delete(request);
     exchange.close();

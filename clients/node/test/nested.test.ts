@@ -327,7 +327,7 @@ for (const kind of ["effectful", "observed"]) {
     equal((await second.next()).value, 1);
     for (const stream of [first, second]) await stream.return();
     deepEqual(ran, ["sent"]);
-    match(String(await warnings()), kind === "observed" ? /runs a second time/ : /^$/);
+    match(String(await warnings()), /runs a second time/);
   });
 }
 
@@ -342,17 +342,16 @@ test("a consumer may wait for a second call that has begun together with its own
   deepEqual(ran, [1]);
 });
 
-test("a stream that a tool returns keeps its directory", async () => {
-  const content = tool("returned", async function* (call) {
-    yield await call.readText("name");
-  });
-  mkdirSync("returning");
-  writeFileSync("returning/name", "inner");
-  const returning = () => Promise.resolve(content());
-  const returns = tool("returns", returning, { volatile: true, dir: "returning" });
-  for await (const text of await returns()) ran.push(text);
-  deepEqual(ran, ["inner"]);
-  match(String(await warnings()), /is not cached/);
+test("an observed stream makes only the items that one of its consumers asks for", async () => {
+  const paging = function* () {
+    while (ran.length < 9) yield ran.push(1);
+  };
+  const pages = tool("pages", paging, { observed: true, version: 1 });
+  const [first, second] = [pages(), pages()];
+  for (const stream of [first, second, second]) await stream.next();
+  await setTimeout(300);
+  for (const stream of [second, first]) await stream.return();
+  equal(ran.length, 2);
 });
 
 test("an effectful stream does not run ahead for a second consumer", async () => {

@@ -326,16 +326,17 @@ def test_a_consumer_may_wait_for_the_call_of_another_who_reads_its_stream():
         assert [overview(), *stream, other.result()] == ["ab", "b", "ab"]
 
 
-def test_a_stream_that_a_tool_returns_keeps_its_directory(tmp_path):
-    @tool
-    def content(call):
-        yield call.read_text("name")
+def test_the_check_of_an_outer_answer_does_not_wait_for_the_stream_of_its_caller():
+    @tool(pure=True, version=1)
+    def weights():
+        yield 2
 
-    @tool(volatile=True, dir=tmp_path / "sub")
-    def returns():
-        return content()
+    @tool(pure=True, version=1, key=None)
+    def total():
+        return sum(weights())
 
-    (tmp_path / "sub").mkdir()
-    (tmp_path / "sub/name").write_text("inner")
-    with pytest.warns(match="yield its items"):
-        assert list(returns()) == ["inner"]
+    assert total() and weights.forget()
+    began = time.monotonic()
+    assert [it / total() for it in weights()] == [1]
+    # The node would give up after a minute.
+    assert time.monotonic() - began < 59

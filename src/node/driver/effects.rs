@@ -403,8 +403,9 @@ impl Effects for NodeEffects {
         let (recorder, producer) = (self.recorder(), self.signer.node());
         let (len, now) = (evaluated.reply.len(), self.node.unix_micros());
         // For a reproducible class this reads no disk.
-        let took = evaluated.reply.facts.duration;
-        let earliest = self.node.cassette().date_among_cutoffs(evaluated.trace.as_ref(), took, now);
+        let facts = &evaluated.reply.facts;
+        let earliest =
+            self.node.cassette().date_among_cutoffs(evaluated.trace.as_ref(), facts, now);
         let observed_at = self.node.cassette().observed_at(id, &resolved.request.class, earliest);
         #[cfg(feature = "bucket")]
         let node = self.node.clone();

@@ -62,15 +62,6 @@ impl Caller {
         }
     }
 
-    /// Ends the wait for the first poll of a call, unless that is not in this tool's own code.
-    pub(in crate::tools) fn hand_over_to(self, poller: &Self) {
-        if let (Some(own), Some(other)) = (&self.0, &poller.0)
-            && Arc::ptr_eq(&own.tracked, &other.tracked)
-        {
-            self.finish();
-        }
-    }
-
     fn finish(&self) {
         if let Some(call) = &self.0 {
             call.tracked().finish();
@@ -130,6 +121,30 @@ impl Caller {
         let Some(call) = &self.0 else { return tool.clone() };
         leave_uncached(call, tool, FORGOTTEN);
         tool.nested_at(call, Arc::clone(&tool.workspace))
+    }
+}
+
+/// Keeps the tool that makes a call from being cached until it polls that. A deadline that has
+/// passed may drop a future before its first poll.
+pub(in crate::tools) struct Unpolled(Caller);
+
+impl Unpolled {
+    pub(in crate::tools) fn new() -> Self {
+        let maker = Caller::current();
+        maker.begin();
+        Self(maker)
+    }
+
+    /// Returns the tool that polls the call. If that is another one, the maker misses its inputs.
+    pub(in crate::tools) fn poll(self) -> Caller {
+        let Self(maker) = self;
+        let poller = Caller::current();
+        if let (Some(one), Some(other)) = (&maker.0, &poller.0)
+            && Arc::ptr_eq(&one.tracked, &other.tracked)
+        {
+            maker.finish();
+        }
+        poller
     }
 }
 

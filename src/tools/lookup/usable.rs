@@ -1,6 +1,7 @@
 //! Whether a recorded reply may still be used: its own age, and the answers of its nested calls.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use serde::Serialize;
@@ -12,6 +13,7 @@ use crate::id::{ContentId, Digest};
 use crate::reply::Reply;
 use crate::request::{Accept, Class, Terms};
 use crate::tools::Tool;
+use crate::tools::items::Generators;
 use crate::tools::nested::{UsedAnswer, UsedAnswers};
 
 const FROM_THE_FUTURE: &str = "runs again, because an answer with a `max_age` is dated in \
@@ -19,6 +21,8 @@ const FROM_THE_FUTURE: &str = "runs again, because an answer with a `max_age` is
 
 /// How many nested answers are looked up at a time. Each may be a round trip to a peer.
 const CHECKS_AT_ONCE: usize = 8;
+/// Long enough to find a usable answer that is there beside its run.
+const MAX_WAIT_FOR_GENERATOR: Duration = Duration::from_secs(1);
 
 /// What a lookup finds out about a recorded reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,12 +99,16 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// Whether an answer may be from before `earliest`, although its date is not. A node compares
     /// only dates, since it has to find the latest answer.
     async fn is_misdated(&self, answer: &Answer, earliest: u64) -> Result<bool, EvalError> {
+        // Those who have waited for a run on this node get its reply, whatever its date.
+        if answer.reply.facts.made_at(earliest) < earliest {
+            return Ok(true);
+        }
         let Some(record) = self.host.record_or_successor(answer).await? else { return Ok(false) };
         if record.age(self.host.now()).is_none() {
             self.checked_identity()?.warn_once(FROM_THE_FUTURE);
             return Ok(true);
         }
-        Ok(record.is_postdated() && record.made_at() < earliest)
+        Ok(record.has_real_time() && record.made_at() < earliest)
     }
 
     /// The digest of the answer to a question, unless it or one that it was made from has been
@@ -152,12 +160,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let not_before = Terms::earliest(now, used.max_age);
         let terms =
             Terms { is_paid: self.is_paid() || used.is_list, not_before, ..Terms::default() };
-        let mut found = self.host.answer_on_terms(used.id, used.accept.clone(), terms).await?;
+        let mut found = self.nested_answer(&used, terms).await?;
         if let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer) {
             // The outer reply may have come from a member that has replaced this answer already.
             let after = self.host.time_after(other).await?;
             let terms = Terms { not_before: after.unwrap_or(not_before), ..terms };
-            found = self.host.answer_on_terms(used.id, used.accept, terms).await?;
+            found = self.nested_answer(&used, terms).await?;
         }
         if let Some(found) = found.as_ref().filter(|_| used.max_age.is_some() && now > 0)
             && self.is_misdated(found, not_before).await?
@@ -165,5 +173,23 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             return Ok(None);
         }
         Ok(found.map(|found| found.reply).filter(|reply| reply.answer() == used.answer))
+    }
+
+    /// Waits for a run that is under way, except for that of a generator, whose consumer may be
+    /// this very caller. The outer tool then runs, and its nested call joins that run if it can.
+    async fn nested_answer(
+        &self,
+        used: &UsedAnswer,
+        terms: Terms,
+    ) -> Result<Option<Answer>, EvalError> {
+        let lookup = Box::pin(self.host.answer_on_terms(used.id, used.accept.clone(), terms));
+        if self.workspace.is_foreign() && Generators::of(&self.host).has(used.id) {
+            return tokio::select! {
+                biased;
+                found = lookup => found,
+                true = self.host.sleep(MAX_WAIT_FOR_GENERATOR) => Ok(None),
+            };
+        }
+        lookup.await
     }
 }

@@ -4,7 +4,7 @@
 //! new record that would not be the latest by its own clock, because another clock was ahead. Such
 //! a record also has the real time, from which its age counts.
 //!
-//! The age of a run that has stood still counts from when it would have ended otherwise.
+//! For a run that has stood still, the real time is when it would have ended otherwise.
 //!
 //! The encoding of records cannot grow, so that time is in `fuel`, which no release interprets.
 
@@ -45,8 +45,9 @@ impl Record {
         real_time(self.fuel, self.observed_at)
     }
 
-    pub(crate) fn is_postdated(&self) -> bool {
-        self.made_at() < self.observed_at
+    /// Whether it is postdated, or its run has stood still.
+    pub(crate) fn has_real_time(&self) -> bool {
+        self.fuel.is_some_and(|fuel| fuel >= EARLIEST_TIME)
     }
 
     /// `fuel`, unless it is a time.
@@ -119,7 +120,7 @@ mod tests {
     #[test]
     fn counted_fuel_is_no_time() {
         let record = Record { observed_at: NOW, fuel: Some(12_345), ..record() };
-        assert!(!record.is_postdated());
+        assert!(!record.has_real_time());
         assert_eq!(record.counted_fuel(), Some(12_345));
     }
 }

@@ -79,3 +79,19 @@ fn what_was_read_before_a_sleep_does_not_pass_for_new() {
         assert_eq!(price(&fleet, 0, Policy::Normal, 1).join().await, 100);
     });
 }
+
+#[test]
+fn what_was_read_before_a_sleep_does_not_replace_a_later_observation() {
+    sim::fleet(2).seeds(3).run(async |fleet| {
+        let sleeper = price(&fleet, 0, Policy::Normal, 10);
+        fleet.sleep(6 * SECOND).await;
+        fleet.pause(0, 100 * SECOND);
+        fleet.sleep(90 * SECOND).await;
+        assert_eq!(price(&fleet, 1, Policy::Normal, 1).join().await, 1);
+        sleeper.join().await;
+        fleet.sleep(10 * SECOND).await;
+        for node in [1, 0] {
+            assert_eq!(price(&fleet, node, Policy::Normal, 2).join().await, 1);
+        }
+    });
+}

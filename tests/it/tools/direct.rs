@@ -22,6 +22,7 @@ async fn ask_with(method: &str, inner: Text, text: String) -> Result<String, Too
             }
         }
         "drop a call" => drop(inner.call(&text)),
+        "drop a refresh" => drop(inner.refresh(&text)),
         "drop a map" => drop(inner.map([text])),
         "drop a stream" => drop(inner.stream::<()>(&text)),
         _ => drop(inner.forget(&text).await?),
@@ -54,7 +55,7 @@ async fn it_is_cached_until_the_inner_tool_changes() {
 #[tokio::test]
 async fn it_is_not_cached_if_it_drops_a_call_or_forgets() {
     let node = Node::builder().start().unwrap();
-    for method in ["drop a call", "drop a map", "drop a stream", "forget"] {
+    for method in ["drop a call", "drop a refresh", "drop a map", "drop a stream", "forget"] {
         let tool = outer(&node, method, model(&node, 1, "small"));
         assert_eq!(tool.call(&String::new()).await.unwrap().id, None, "{method}");
     }

@@ -44,8 +44,6 @@ _CHANGED = "its arguments were changed during the call; copy them before changin
 
 class Exchange:
     is_closed = False
-    # Whether the function has returned a generator or coroutine.
-    has_lazy_result = False
     # For how long the run has stood still. The node adds that to the age of its answer.
     paused_seconds = 0.0
     # The claim of a stream that cannot go on during this call.
@@ -74,31 +72,27 @@ class Exchange:
         self._delivered = Delivered(tool.name)
         self.pending = Pending()
         self._parent: Exchange | None = _runs.parent()
-        maker: Exchange | None = _runs.current.get()
-        home = maker if maker and maker.has_lazy_result else self._parent
         try:
-            is_taped = bool(home and home._is_taped())
+            is_taped = bool(self._parent and self._parent._is_taped())
             self._asked = tool.request(args, kwargs, is_taped)
             self.request, self._root = self._asked.body, self._asked.root
         except BaseException:
             if self._parent:
                 self._parent._is_volatile = True
             raise
-        if home and is_taped:
+        if self._parent and is_taped:
             # The node knows that too, but only while the enclosing call has its claim.
-            self.request["tape"] = home._tape()
+            self.request["tape"] = self._parent._tape()
         # Other tasks run during the lookup, but not before the first `await` of a plain coroutine.
         self._snapshot = tool.snapshot(args, kwargs) if self.is_memoised and not blocking else None
         # As its lookup finds it. What the function makes of it is part of its code.
         self._decimals = _inputs.value(_inputs.DECIMALS, is_taped)
         self._modules = len(sys.modules)
         self._inherited: dict[str, Any] = {}
-        if home:
-            self._inherited = _nested.inherited(self.request, home.request | home._inherited)
-        if home is not self._parent:
-            self.request |= self._inherited
+        if parent := self._parent:
+            self._inherited = _nested.inherited(self.request, parent.request | parent._inherited)
         if "dir" not in self.request:
-            self.request["dir"] = home.request["dir"] if home else os.getcwd()
+            self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
         self.began, self._variant = _runs.next_number(), tool.variant
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
@@ -142,6 +136,9 @@ class Exchange:
         while parent := stack[-1]._parent:
             stack.append(parent)
         return stack
+
+    def suspended_seconds(self) -> float:
+        return self._watch.suspended_seconds() if self._watch else 0
 
     def permit(self) -> contextlib.AbstractAsyncContextManager[None]:
         return _permits.permit(self._parent)
@@ -544,8 +541,7 @@ class Exchange:
 
     async def _record(self, data: Any) -> Any:
         """Returns the `end` event, if there is one. Tries a new node if the first one is lost."""
-        if self._watch:
-            self.paused_seconds += self._watch.suspended_seconds()
+        self.paused_seconds += self.suspended_seconds()
         try:
             return await self._commit(data)
         except Unavailable:

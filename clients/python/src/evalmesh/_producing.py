@@ -7,6 +7,8 @@ for it if that consumer is waiting for the second call.
 import contextlib
 import contextvars
 import os
+import sys
+import threading
 import time
 import weakref
 from collections.abc import Iterator
@@ -44,13 +46,19 @@ def withdraw_own_runs(forgetting: Exchange) -> None:
             run.withdraw()
 
 
-def held_up_by(call: Exchange, consumer: object) -> str | None:
+def _task_or_thread() -> object:
+    with contextlib.suppress(KeyError, AttributeError, RuntimeError):
+        return sys.modules["asyncio"].current_task() or threading.get_ident()
+    return threading.get_ident()
+
+
+def held_up_by(call: Exchange) -> str | None:
     """The claim of the last stream that cannot go on during a call, since its consumer makes it.
 
     The earlier ones have told the node that they wait for it, and so have the call's callers.
     """
     for stream in reversed(_consumed.get()):
-        if (it := stream()) and it._consumer == consumer and it._paused_at is not None:
+        if (it := stream()) and it._reader == _task_or_thread() and it._paused_at is not None:
             run, callers = it._exchange, call.stack()[1:]
             if run.claim and (not callers or callers[0] in run.stack()):
                 return run.claim[1]
@@ -63,6 +71,8 @@ class Producing:
     def __init__(self, consumer: object, exchange: Exchange) -> None:
         """The consumer is a thread or a task."""
         self._consumer, self._exchange = consumer, exchange
+        # A task may read a plain generator too.
+        self._reader = _task_or_thread()
         self._question = _question(exchange)
         self._paused_at: float | None = None
         self._mark = weakref.ref(self)
@@ -106,11 +116,14 @@ class Producing:
     def paused(self) -> Iterator[None]:
         """While the consumer has an item."""
         self._paused_at = since = time.monotonic()
+        suspended_before = self._exchange.suspended_seconds()
         try:
             yield
         finally:
             self._paused_at = None
-            self._exchange.paused_seconds += time.monotonic() - since
+            # A suspension of the process is added at the end.
+            suspended = self._exchange.suspended_seconds() - suspended_before
+            self._exchange.paused_seconds += time.monotonic() - since - suspended
 
     def __enter__(self) -> None:
         # Nobody waits for the runs of other policies.

@@ -29,7 +29,10 @@ _SIMPLE = (str, int, float, bool, bytes, type(None))
 def store(value: Any, hint: Any) -> Any:
     """Raises `TypeError` if a hit would differ."""
     if isinstance(value, GeneratorType | AsyncGeneratorType):
-        raise TypeError("it is a generator; yield its items instead")
+        raise TypeError(
+            "it is a generator, whose calls come too late to get the tool's directory and tape; "
+            "yield its items instead"
+        )
     try:
         return _store(value, hint)
     except RecursionError:

@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import inspect
-import os
 import sys
 import threading
 import types
@@ -27,7 +26,6 @@ Q = ParamSpec("Q")
 T = TypeVar("T")
 R = TypeVar("R")
 Args = tuple[Any, ...]
-_LAZY = (types.GeneratorType, types.AsyncGeneratorType, types.CoroutineType)
 
 
 class Tool(Protocol[P, R]):
@@ -228,7 +226,7 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
             return exchange.answer
         with _runs.occupying(exchange):
             value = exchange.start()
-        return finish(exchange.commit(_continued_in(exchange, value)))
+        return finish(exchange.commit(value))
 
 
 async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
@@ -239,7 +237,7 @@ async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answe
                 return exchange.answer
             with exchange.running(), _noting_cancellation(exchange):
                 value = await exchange.start()
-            return await exchange.commit(_continued_in(exchange, value))
+            return await exchange.commit(value)
 
 
 @contextlib.contextmanager
@@ -264,29 +262,10 @@ def _noting_cancellation(exchange: Exchange) -> Generator[None, None, None]:
 def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool) -> Exchange:
     exchange = Exchange(tool, args, kwargs, blocking)
     _concurrency.check_nesting(tool.name, exchange.stack())
-    exchange.holds_up = held_up_by(exchange, _consumer(blocking))
+    exchange.holds_up = held_up_by(exchange)
     if not blocking:
         _concurrency.end_with_loop(exchange)
     return exchange
-
-
-def _consumer(blocking: bool) -> object:
-    """The thread or task that waits for a call."""
-    if blocking:
-        return threading.get_ident()
-    import asyncio
-
-    return asyncio.current_task()
-
-
-def _continued_in(run: Exchange, result: Any) -> Any:
-    """A generator or coroutine that a tool returns begins after that, but keeps its settings."""
-    if not isinstance(result, _LAZY):
-        return result
-    if run.request["dir"] == os.getcwd() and "tape" not in run.request and not run.accepted():
-        return result
-    run.has_lazy_result = True
-    return _runs.continue_in(run, result)
 
 
 def _refuse_input(tool: Definition, sent: object) -> None:
@@ -298,7 +277,7 @@ def _refuse_input(tool: Definition, sent: object) -> None:
 
 def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[Any, Any, Any]:
     with _begin(tool, args, kwargs, blocking=True) as exchange:
-        producing = Producing(_consumer(blocking=True), exchange)
+        producing = Producing(threading.get_ident(), exchange)
         finish(producing.avoid_deadlock())
         while items := finish(exchange.look_up()):
             _refuse_input(tool, (yield items[0]))
@@ -325,8 +304,10 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
 async def _stream_async(
     tool: Definition, args: Args, kwargs: dict[str, Any]
 ) -> AsyncGenerator[Any, Any]:
+    import asyncio
+
     with _begin(tool, args, kwargs, blocking=False) as exchange:
-        producing = Producing(_consumer(blocking=False), exchange)
+        producing = Producing(asyncio.current_task(), exchange)
         await producing.avoid_deadlock()
         while items := await exchange.look_up():
             _refuse_input(tool, (yield items[0]))
