@@ -50,7 +50,9 @@ pub(super) struct Tracked {
     /// A tool that it has asked, and whose definition a lookup cannot know.
     pub(super) unknown_tool: Option<String>,
     pub(super) items: Emitted,
-    /// How long a function of another program has stood still, as a generator does between items.
+    /// How long a function of another program has run. It may have begun under an earlier node.
+    pub(super) ran: Duration,
+    /// How long it has stood still, as a generator does between items.
     pub(super) paused: Duration,
 }
 
@@ -199,9 +201,10 @@ impl Call {
         self.tracked().unfinished += 1;
     }
 
-    /// Says how long the function has stood still in all.
+    /// Says how long the function has run, and how much of that it has stood still.
     #[cfg(feature = "cli")]
-    pub(crate) fn note_pause(&self, paused: Duration) {
+    pub(crate) fn note_times(&self, ran: Duration, paused: Duration) {
+        self.tracked().ran = ran;
         self.tracked().paused = paused;
     }
 

@@ -327,9 +327,15 @@ impl Run {
         self.add_nested_calls(&mut tracked)?;
         if self.class.is_memoised() {
             // A client counts the sleep of its machine too.
-            reply.facts.note_pause(self.host.now(), slept.max(tracked.paused));
+            let paused = slept.max(tracked.paused).min(reply.facts.duration);
+            reply.facts.note_pause(self.host.now(), paused);
         }
-        let new = match self.classify(&reply, &mut tracked) {
+        let new = if self.has_later_answer(&reply).await {
+            Err(NotRecorded::ThisTime("a later run has ended while it stood still"))
+        } else {
+            self.classify(&reply, &mut tracked)
+        };
+        let new = match new {
             Ok(new) => new,
             Err(why) => {
                 tracing::info!(tool = self.name(), why = why.reason(), "a result is not cached");
@@ -452,8 +458,8 @@ impl Run {
         });
         let mut reply = self.with_items(&tracked, running).await?;
         let took = Duration::from_micros(unix_micros().saturating_sub(began_micros));
-        reply.facts = Facts { duration: took, ..Facts::default() };
         let mut tracked = take(&mut *tracked.lock().unwrap_or_else(PoisonError::into_inner));
+        reply.facts = Facts { duration: took.max(tracked.ran), ..Facts::default() };
         tracked.unfinished += usize::from(stack.has_incomplete_answer());
         if tracked.unfinished > 0 {
             // Or the outer tool would seem to be uncacheable, and those who wait for it would pay.

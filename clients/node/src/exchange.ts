@@ -28,7 +28,7 @@ import {
   warnOfFormer,
 } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
-import { Pauses } from "./pauses.js";
+import { Pauses, now } from "./pauses.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
 import { Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
@@ -70,7 +70,7 @@ export class Exchange {
   #parent?: Exchange;
   readonly #inherited: Options = {};
   #made?: Made;
-  readonly #started = performance.now();
+  readonly #started = now();
   #response?: Response;
   /** The same call on the next node, made while the function still ran. */
   #resumed?: Promise<Response | undefined>;
@@ -144,10 +144,6 @@ export class Exchange {
     return this.#tool.isMemoised;
   }
 
-  get isVolatile(): boolean {
-    return this.#isVolatile;
-  }
-
   get hasClaim(): boolean {
     return this.#claim !== undefined;
   }
@@ -168,7 +164,7 @@ export class Exchange {
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);
     this.setAwaited(false);
-    this.#parent?.timing.noteCall(this.answer?.origin, performance.now() - this.#started);
+    this.#parent?.timing.noteCall(this.answer?.origin, now() - this.#started);
     if (this.#parent && this.#made) this.#parent.#calls.push(this.#made);
     // A variant keeps the run that has defined it, perhaps for long.
     if (this.#calls.splice(0).length > 0) this.#isVolatile = true;
@@ -450,8 +446,10 @@ export class Exchange {
     // The miss of a former key is not another one of the run.
     const told = { "=secrets": secrets(this.#tape), "=probe": this.#former && "yes" };
     const mayRepeat = this.#parent && this.question.policy !== "write-only";
-    const waited = String(Math.floor(performance.now() - this.#started));
-    const repeated = { "=digest": mayRepeat ? "yes" : undefined, "=waited": waited };
+    const waited = String(Math.floor(now() - this.#started));
+    const mayJoin = tool.isStream && !isResumed && this.#items.length === 0;
+    const had = mayJoin ? String(this.delivered.items.length) : undefined;
+    const repeated = { "=digest": mayRepeat ? "yes" : undefined, "=waited": waited, "=items": had };
     const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...repeated };
     if (outer?.isMemoised) this.#made = { request: this.question.replayed, env };
     // The node passes settings on only from a caller that has its claim.
@@ -612,7 +610,7 @@ export class Exchange {
 
   async #commit(json: string): Promise<End | undefined> {
     if (this.#isVolatile) await this.#tell("read", '{"kind":"volatile"}');
-    await this.#tell(`commit?paused=${this.pauses.stop()}`, `{"value":${json}}`);
+    await this.#tell(`commit?${this.pauses.stop()}`, `{"value":${json}}`);
     return this.#response && this.#end();
   }
 }

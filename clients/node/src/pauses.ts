@@ -13,16 +13,22 @@ import { unwatched } from "./timeouts.js";
 const MIN_SUSPENSION_MILLIS = 20_000;
 const BEAT_MILLIS = 1000;
 
+/** As `performance.now`, which a test may have replaced. */
+export function now(): number {
+  return 1000 * process.uptime();
+}
+
 /** Its clock may stop while the machine sleeps. The node notices that itself. */
 export class Pauses {
   #millis = 0;
-  #since = performance.now();
+  #began = 0;
+  #since = 0;
   #isPaused = false;
   #timer?: NodeJS.Timeout;
 
   /** Counts the suspensions of this process, until `stop`. */
   start(): void {
-    this.#since = performance.now();
+    this.#began = this.#since = now();
     this.#timer = unwatched(() => setInterval(() => this.#beat(), BEAT_MILLIS).unref());
   }
 
@@ -32,17 +38,17 @@ export class Pauses {
     this.#isPaused = isPaused;
   }
 
-  /** Returns the milliseconds in all. */
-  stop(): number {
+  /** Returns what a commit tells the node. */
+  stop(): string {
     this.#beat();
     clearInterval(this.#timer);
     this.#timer = undefined;
-    return Math.floor(this.#millis);
+    return `paused=${this.#millis.toFixed()}&ran=${(this.#since - this.#began).toFixed()}`;
   }
 
   #beat(): void {
     if (!this.#timer) return;
-    const gap = Math.max(0, performance.now() - this.#since);
+    const gap = Math.max(0, now() - this.#since);
     if (this.#isPaused || gap > MIN_SUSPENSION_MILLIS) this.#millis += gap;
     this.#since += gap;
   }

@@ -2,12 +2,14 @@
  * Runs the generator of a stream, and records what it yields.
  *
  * A generator advances only when its consumer asks, and that may be waiting for a second call of
- * the stream. The second call then gets a run of its own, unless that would cost money.
+ * the stream. So that call may advance it too, or else gets a run of its own. Invariant: the
+ * generator makes no step that none of its consumers has asked for.
  */
 
 import type { Definition } from "./definition.js";
 import { warnOnce } from "./errors.js";
 import type { Exchange } from "./exchange.js";
+import { now } from "./pauses.js";
 import { unwatched } from "./timeouts.js";
 import { encodeResult } from "./values.js";
 
@@ -17,6 +19,8 @@ type Step = IteratorResult<unknown, unknown>;
 export const TAKES_NO_VALUE = "a cached or shared stream takes no value; make its tool `volatile`";
 /** A consumer that keeps an item for so long is taken to wait for the second call. */
 const STALLED_MILLIS = 5000;
+/** The same if that call has items of an observation, and so fails without this run. */
+const LONG_STALLED_MILLIS = 60_000;
 
 /** The streams that this process is producing, by their questions. */
 export const producers = new Map<string, Producer>();
@@ -66,15 +70,10 @@ export class Producer {
     if (this.#isOver || this.#openSteps > 0) return;
     const { name, isObserved } = this.tool;
     const count = waiting.delivered.items.length;
-    const isStalled = performance.now() - Math.max(since, this.#pausedAt) > STALLED_MILLIS;
-    // A nested call may have an effect that this consumer would never have asked for.
-    const hasCalls = withCalls.has(this.tool.function);
-    if (isObserved && !hasCalls && count === this.#itemCount) {
-      this.#stepAhead();
-    } else if (isStalled && this.#isWorthSharing && (!hasCalls || count > 0)) {
-      // The node gives that call the other items only at the end.
-      void this.#runToEnd();
-    } else if (isStalled) {
+    const patience = isObserved && count > 0 ? LONG_STALLED_MILLIS : STALLED_MILLIS;
+    if (this.#mayStepAhead && count === this.#itemCount) {
+      this.#ahead.push(this.#step(() => this.#generator.next()));
+    } else if (now() - Math.max(since, this.#pausedAt) > patience) {
       this.withdraw();
       warnOnce(
         `the stream \`${name}\` runs a second time, and only one run is cached; close the first ` +
@@ -101,19 +100,9 @@ export class Producer {
     await this.#generator.return(undefined);
   }
 
-  get #isWorthSharing(): boolean {
-    return this.tool.isObserved && !this.#exchange.isVolatile;
-  }
-
-  #stepAhead(): void {
-    this.#ahead.push(this.#step(() => this.#generator.next()));
-  }
-
-  async #runToEnd(): Promise<void> {
-    while (!this.#isOver && this.#isWorthSharing) {
-      this.#stepAhead();
-      await this.#last;
-    }
+  /** Only a payment is worth that. A nested call may have an effect, which nobody can share. */
+  get #mayStepAhead(): boolean {
+    return this.tool.isObserved && !withCalls.has(this.tool.function);
   }
 
   #step(resume: () => Step | Promise<Step>): Promise<Step> {
@@ -128,11 +117,11 @@ export class Producer {
         const isRepeated = exchange.delivered.isRepeated(encoded);
         const copy = await exchange.emit(value);
         exchange.pauses.setPaused(true);
-        this.#pausedAt = performance.now();
+        this.#pausedAt = now();
         this.#itemCount += 1;
         if (isRepeated) return advance();
-        // The generator may change the item before the consumer gets it.
-        return { value: this.#ahead.length > 0 ? copy() : value };
+        // The generator may change the item while the consumer still uses it.
+        return { value: this.#mayStepAhead ? copy() : value };
       }
       this.#isOver = true;
       exchange.delivered.end();

@@ -6,6 +6,7 @@ import type { Call } from "./call.js";
 import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./definition.js";
 import { define, keysOf, withOptions } from "./definition.js";
 import { Exchange } from "./exchange.js";
+import { now } from "./pauses.js";
 import { type AnyGenerator, Producer, TAKES_NO_VALUE, producers } from "./producer.js";
 import { unwatched } from "./timeouts.js";
 import { tools } from "./walk.js";
@@ -99,7 +100,7 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
   const request = exchange.question.withoutPolicy;
   const policy = exchange.question.policy ?? "normal";
   const lookUp = () => {
-    const since = performance.now();
+    const since = now();
     const ask = (): void => {
       const other = policy === "disabled" ? undefined : producers.get(request);
       consumer.add(other?.consumer.deref());

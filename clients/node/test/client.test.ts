@@ -336,6 +336,7 @@ test("a refresh does not wait for ever for the stream of its own consumer", asyn
   deepEqual((await first.next()).value, "a");
   deepEqual(await collect(cached.options({ policy: "write-only" })()), ["a", "b"]);
   deepEqual(await collect(first), ["b"]);
+  match(String(await warnings()), /runs a second time/);
 });
 
 test("a run is still shared after the node has ended twice", async () => {

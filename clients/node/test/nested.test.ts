@@ -354,6 +354,18 @@ test("an observed stream makes only the items that one of its consumers asks for
   equal(ran.length, 2);
 });
 
+test("a second consumer does not change the item that the first one has", async () => {
+  const growing = function* () {
+    for (const batch = []; batch.push(0) < 3;) yield batch;
+  };
+  const batches = tool("batches", growing, { observed: true, version: 1 });
+  for await (const batch of batches()) {
+    for await (const other of batches()) ran.push(other.length);
+    ran.push(batch.length);
+  }
+  deepEqual(ran, [1, 2, 1, 1, 2, 2]);
+});
+
 test("an effectful stream does not run ahead for a second consumer", async () => {
   const planning = function* () {
     yield "plan";

@@ -296,7 +296,7 @@ def test_a_stream_ages_while_its_consumer_holds_it_up(kind):
 
 
 def test_an_observation_ages_while_its_process_stands_still(monkeypatch):
-    monkeypatch.setattr("evalmesh._resume._MIN_SUSPENSION_SECONDS", 0)
+    monkeypatch.setattr("evalmesh._pauses._MIN_SUSPENSION_SECONDS", 0)
 
     @tool(observed=True)
     def price():
@@ -340,3 +340,28 @@ def test_the_check_of_an_outer_answer_does_not_wait_for_the_stream_of_its_caller
     assert [it / total() for it in weights()] == [1]
     # The node would give up after a minute.
     assert time.monotonic() - began < 59
+
+
+def test_a_caller_that_keeps_an_item_does_not_get_the_next_claim():
+    @tool(pure=True)
+    def digits():
+        yield from "12"
+
+    producer, idle = digits(), digits()
+    with ThreadPoolExecutor() as pool, contextlib.closing(idle):
+        assert next(producer) == pool.submit(next, idle).result()
+        producer.close()
+        assert pool.submit(list, digits()).result(60) == ["1", "2"]
+        assert list(idle) == ["2"]
+
+
+def test_a_refresh_that_is_held_up_does_not_replace_a_later_observation():
+    @tool(observed=True, version=1, key=None)
+    def quotes():
+        ran.append(1)
+        yield len(ran)
+
+    for _ in quotes.options(policy="write-only")():
+        time.sleep(2)
+        assert list(quotes()) == [2]
+    assert list(quotes()) != [1]

@@ -48,6 +48,7 @@ const PROBE: &str = "=probe";
 const WAITED: &str = "=waited";
 const DIGEST: &str = "=digest";
 const HOLDS_UP: &str = "=holds-up";
+const ITEMS: &str = "=items";
 
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
 /// needs the header: it then knows that it was waiting for another one if this node ends.
@@ -129,11 +130,14 @@ impl Calls {
         let permit = Arc::clone(&self.open).try_acquire_owned().map_err(|_| ApiError::Busy)?;
         let (with_items, is_probe) = (asked.stream, asked.env.remove(PROBE).is_some());
         let digest = asked.env.remove(DIGEST).map(|_| Arc::default());
+        let known_items = asked.env.remove(ITEMS).flatten().map(|count| count.parse());
+        let known_items =
+            known_items.transpose().map_err(|_| invalid("`=items` must be a number"))?;
         let Prepared { tool, arguments, parent, granted, not_taped } =
             self.prepare(asked, parent).await?;
         let caller = parent.as_ref().map(|it| it.call.clone());
         let events = tool.call_encoded(arguments, with_items, caller, digest.clone());
-        let stage = Stage::Waiting { has_items: false };
+        let stage = Stage::Waiting { items: 0 };
         let (tally, attachments) = (self.tally.clone(), takes_attachments.then(VecDeque::new));
         let mut open = OpenCall {
             tool,
@@ -141,6 +145,7 @@ impl Calls {
             parent,
             granted,
             stage,
+            known_items,
             attachments,
             tally,
             is_probe,
@@ -308,7 +313,8 @@ impl Calls {
 enum Stage {
     /// For the lookup, or for another caller's run.
     Waiting {
-        has_items: bool,
+        /// How many the client has been sent.
+        items: usize,
     },
     /// The client has the claim.
     Computing,
@@ -322,6 +328,8 @@ struct OpenCall {
     parent: Option<Arc<Claim>>,
     granted: mpsc::Receiver<String>,
     stage: Stage,
+    /// How many items the client had before this request, if it has said so.
+    known_items: Option<usize>,
     /// What follows the last event. `None` if the client takes no attachments.
     attachments: Option<VecDeque<Bytes>>,
     tally: Tally,
@@ -336,16 +344,10 @@ struct OpenCall {
 impl OpenCall {
     /// The next events for the client.
     async fn next(&mut self) -> Option<Bytes> {
-        let restart = || http::event("restart", &json!({}));
         while self.stage != Stage::Ended {
             let event = tokio::select! {
                 biased;
-                Some(id) = self.granted.recv() => {
-                    let claim = http::event("claim", &json!({ "claim": id }));
-                    let stage = std::mem::replace(&mut self.stage, Stage::Computing);
-                    let has_items = stage == Stage::Waiting { has_items: true };
-                    return Some(if has_items { [restart(), claim].concat().into() } else { claim });
-                }
+                Some(id) = self.granted.recv() => return Some(self.offer_claim(&id)),
                 event = self.events.next() => event?,
             };
             match event {
@@ -355,7 +357,9 @@ impl OpenCall {
                 }
                 _ if self.stage == Stage::Computing => {}
                 Event::Chunk(item) => {
-                    self.stage = Stage::Waiting { has_items: true };
+                    if let Stage::Waiting { items } = &mut self.stage {
+                        *items += 1;
+                    }
                     return Some(http::event("item", &item.tagged()));
                 }
                 Event::Diagnostic(Diagnostic::Mismatch) => return Some(restart()),
@@ -363,6 +367,22 @@ impl OpenCall {
             }
         }
         self.attachments.as_mut()?.pop_front()
+    }
+
+    fn offer_claim(&mut self, id: &str) -> Bytes {
+        let sent = if let Stage::Waiting { items } = self.stage { items } else { 0 };
+        if self.known_items.is_some_and(|known| sent > known) {
+            // Its consumer may keep an item for ever, and all other callers would wait for that.
+            // It asks again when it wants the next one.
+            self.stage = Stage::Ended;
+            if let Some(parent) = &self.parent {
+                parent.unfinished.fetch_sub(1, Ordering::SeqCst);
+            }
+            return http::event("env", &json!({ "names": [] }));
+        }
+        self.stage = Stage::Computing;
+        let claim = http::event("claim", &json!({ "claim": id }));
+        if sent > 0 { [restart(), claim].concat().into() } else { claim }
     }
 
     fn count(&self, result: &Result<Called<Any>, ToolFailure<Any>>) {
@@ -409,6 +429,10 @@ impl OpenCall {
             Err(ToolFailure::Node(error)) => ApiError::Node(error).event(),
         }
     }
+}
+
+fn restart() -> Bytes {
+    http::event("restart", &json!({}))
 }
 
 #[derive(Serialize)]

@@ -65,6 +65,13 @@ fn ended() -> ApiError {
     ApiError::NotFound("the claim has ended".to_owned())
 }
 
+/// The milliseconds that a query has under this name, or zero.
+fn time_in(query: &str, name: &str) -> Result<Duration, ApiError> {
+    let text = query.split('&').find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+    let invalid = |_| ApiError::Invalid(format!("`{name}` must be a number of milliseconds"));
+    text.map_or(Ok(0), str::parse).map(Duration::from_millis).map_err(invalid)
+}
+
 /// Something that the result depends on.
 #[derive(Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
@@ -140,12 +147,9 @@ impl Claim {
         Ok(http::whole(StatusCode::NO_CONTENT, "application/json", Bytes::new()))
     }
 
-    /// The pause is in the query, because a node of 490660e6 refuses unknown fields.
+    /// The times are in the query, because a node of 490660e6 refuses unknown fields.
     pub(super) fn commit(&self, Commit { value }: Commit, query: &str) -> Responded {
-        if let Some(millis) = query.split('&').find_map(|it| it.strip_prefix("paused=")) {
-            let invalid = |_| ApiError::Invalid("`paused` must be a number of milliseconds".into());
-            self.call.note_pause(Duration::from_millis(millis.parse().map_err(invalid)?));
-        }
+        self.call.note_times(time_in(query, "ran")?, time_in(query, "paused")?);
         let value = Encoded::from_tagged_result(value).map_err(ApiError::Invalid)?;
         if self.unfinished.load(Ordering::SeqCst) > 0 {
             self.call.note_unfinished_call();

@@ -6,8 +6,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use super::Run;
 use crate::client::Host;
 use crate::node::{Pending, unix_micros};
+use crate::reply::Reply;
 
 /// A busy machine can make a timer this late.
 const MIN_SUSPENSION: Duration = Duration::from_secs(20);
@@ -44,6 +46,20 @@ pub(super) async fn watch<T>(host: &Host, run: impl Future<Output = T>) -> (T, D
         }
     });
     (run.await, last_beat())
+}
+
+impl Run {
+    /// Whether this run has stood still, and its reply would take the place of a later one.
+    pub(super) async fn has_later_answer(&self, reply: &Reply) -> bool {
+        let now = self.host.now();
+        let made_at = reply.facts.made_at(now);
+        // Such an answer would have ended a claim.
+        if made_at == now || self.has_claim {
+            return false;
+        }
+        let other = Box::pin(self.host.record_of(self.question.id)).await;
+        matches!(other, Ok(Some(other)) if (made_at..=now).contains(&other.made_at()))
+    }
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ from . import (
     _models,
     _nested,
     _node,
+    _pauses,
     _permits,
     _results,
     _resume,
@@ -44,8 +45,6 @@ _CHANGED = "its arguments were changed during the call; copy them before changin
 
 class Exchange:
     is_closed = False
-    # For how long the run has stood still. The node adds that to the age of its answer.
-    paused_seconds = 0.0
     # The claim of a stream that cannot go on during this call.
     holds_up: str | None = None
     _has_children = False
@@ -56,6 +55,7 @@ class Exchange:
     _is_former = False
     # Whether this side has abandoned the claim, while the node is still there.
     _has_given_up = False
+    pauses: _pauses.Pauses
     _watch: _resume.Watch | None = None
     _made: _nested.Made | None = None
 
@@ -63,7 +63,7 @@ class Exchange:
         self, tool: Definition, args: tuple[Any, ...], kwargs: dict[str, Any], blocking: bool
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
-        self._process, self._started = os.getpid(), time.monotonic()
+        self._process, self._started = os.getpid(), _pauses.now()
         self._begin()
 
     def _begin(self) -> None:
@@ -137,9 +137,6 @@ class Exchange:
             stack.append(parent)
         return stack
 
-    def suspended_seconds(self) -> float:
-        return self._watch.suspended_seconds() if self._watch else 0
-
     def permit(self) -> contextlib.AbstractAsyncContextManager[None]:
         return _permits.permit(self._parent)
 
@@ -212,10 +209,12 @@ class Exchange:
     async def _open(self) -> Connection:
         body = self._body()
         if self._made:
-            body["env"]["=waited"] = str(int((time.monotonic() - self._started) * 1000))
+            body["env"]["=waited"] = str(int((_pauses.now() - self._started) * 1000))
         self._made = _nested.Made(self.request | {"env": body["env"]})
         if self.holds_up:
             body["env"] = body["env"] | {"=holds-up": self.holds_up}
+        if self.tool.is_stream and not self._items:
+            body["env"] = body["env"] | {"=items": str(len(self._delivered.items))}
         try:
             return await _node.post("/v1/calls", body, self._blocking)
         except Error as error:
@@ -244,8 +243,11 @@ class Exchange:
         is_miss = self._claim and self.request.get("policy", "normal") in ("normal", "read-only")
         if is_miss and (found := await self._look_up_former()) is not None:
             return found
+        self.pauses = _pauses.Pauses()
         if self._claim and self._response and self._is_paid():
-            self._watch = _resume.Watch(self._response, lambda: self._body(is_resumed=True))
+            self._watch = _resume.Watch(
+                self._response, lambda: self._body(is_resumed=True), self.pauses
+            )
         return items
 
     async def _depend_on_call(self, inner: "Exchange") -> None:
@@ -541,7 +543,6 @@ class Exchange:
 
     async def _record(self, data: Any) -> Any:
         """Returns the `end` event, if there is one. Tries a new node if the first one is lost."""
-        self.paused_seconds += self.suspended_seconds()
         try:
             return await self._commit(data)
         except Unavailable:
@@ -572,8 +573,7 @@ class Exchange:
     async def _commit(self, data: Any) -> Any:
         if self._is_volatile:
             await self._tell("read", {"kind": "volatile"}, self._blocking)
-        paused = max(0, int(self.paused_seconds * 1000))
-        await self._tell(f"commit?paused={paused}", {"value": data}, self._blocking)
+        await self._tell(f"commit?{self.pauses.query()}", {"value": data}, self._blocking)
         if self._response is None:
             return None
         name, end = await self._next_claim_or_end()

@@ -9,12 +9,12 @@ import contextvars
 import os
 import sys
 import threading
-import time
 import weakref
 from collections.abc import Iterator
 
 from ._errors import warn_once
 from ._exchange import Exchange
+from ._pauses import now
 from ._values import to_json
 
 # A consumer that keeps an item for so long is taken to wait for the second call.
@@ -115,15 +115,13 @@ class Producing:
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """While the consumer has an item."""
-        self._paused_at = since = time.monotonic()
-        suspended_before = self._exchange.suspended_seconds()
+        self._paused_at = now()
+        self._exchange.pauses.set_paused(True)
         try:
             yield
         finally:
             self._paused_at = None
-            # A suspension of the process is added at the end.
-            suspended = self._exchange.suspended_seconds() - suspended_before
-            self._exchange.paused_seconds += time.monotonic() - since - suspended
+            self._exchange.pauses.set_paused(False)
 
     def __enter__(self) -> None:
         # Nobody waits for the runs of other policies.

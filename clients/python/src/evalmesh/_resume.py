@@ -7,16 +7,14 @@ import contextlib
 import contextvars
 import functools
 import threading
-import time
 from collections.abc import Callable
 
 from . import _node
 from ._errors import Error
 from ._http import Body, Connection, finish
+from ._pauses import Pauses
 
 _CHECK_SECONDS = 0.1
-# A busy machine can make a check this late.
-_MIN_SUSPENSION_SECONDS = 20
 # A node that ends at every start is not started for ever.
 _MAX_RESUMPTIONS = 16
 # The same for a caller that waits for another's run.
@@ -28,13 +26,12 @@ HEAD_START_SECONDS = 1
 class Watch:
     """Watches the connection of a claim on a thread, since the function may block its own."""
 
-    def __init__(self, connection: Connection, body: Callable[[], Body]) -> None:
+    def __init__(self, connection: Connection, body: Callable[[], Body], pauses: Pauses) -> None:
+        self._pauses = pauses
         self._has_ended = threading.Event()
         self._lock = threading.Lock()
         self._resumed: Connection | None = None
         self._body: Callable[[], Body] | None = body
-        self._checked_at = time.monotonic()
-        self._suspended = 0.0
         # A thread may inherit the context, where its waits would be timeouts of the outer tool.
         run = functools.partial(contextvars.Context().run, self._run, connection)
         # Without a thread, the call is made again at its end.
@@ -45,7 +42,7 @@ class Watch:
         with contextlib.suppress(Error):
             for _ in range(_MAX_RESUMPTIONS):
                 while not connection.is_broken():
-                    self.suspended_seconds()
+                    self._pauses.beat()
                     if self._has_ended.wait(_CHECK_SECONDS):
                         return
                 if (body := self._describe()) is None:
@@ -58,15 +55,6 @@ class Watch:
                     if self._resumed:
                         self._resumed.close()
                     self._resumed = connection
-
-    def suspended_seconds(self) -> float:
-        """For how long this process has stood still so far, as after Ctrl-Z."""
-        with self._lock:
-            gap = time.monotonic() - self._checked_at
-            self._checked_at += gap
-            if gap > _MIN_SUSPENSION_SECONDS:
-                self._suspended += gap
-            return self._suspended
 
     def _describe(self) -> Body | None:
         body = self._body

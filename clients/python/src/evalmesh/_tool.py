@@ -231,6 +231,7 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
 
 async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
     with _begin(tool, args, kwargs, blocking=False) as exchange:
+        _concurrency.end_with_loop(exchange)
         async with exchange.permit():
             await exchange.look_up()
             if exchange.answer:
@@ -263,8 +264,6 @@ def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool)
     exchange = Exchange(tool, args, kwargs, blocking)
     _concurrency.check_nesting(tool.name, exchange.stack())
     exchange.holds_up = held_up_by(exchange)
-    if not blocking:
-        _concurrency.end_with_loop(exchange)
     return exchange
 
 
