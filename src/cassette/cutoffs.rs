@@ -10,7 +10,6 @@
 #![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes sign cutoffs"))]
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::provenance::is_path;
 use super::reader::Cassette;
@@ -110,8 +109,9 @@ impl Cassette {
         let times = self.cutoffs(trace).into_iter().filter(has_say).map(|it| it.retraction.until);
         match times.max() {
             Some(until) if until >= now => until.saturating_add(1),
-            Some(until) if Duration::from_micros(now - until) < facts.duration => until,
-            _ => facts.made_at(now),
+            Some(until) if until > facts.began_at(now) => until,
+            Some(until) => facts.made_at(now).max(until + 1),
+            None => facts.made_at(now),
         }
     }
 

@@ -158,13 +158,25 @@ impl Replacement {
     /// What to cut off. A tool that is not deterministic may have read other inputs before.
     fn groups(&self) -> impl Iterator<Item = (Group<'_>, u64)> {
         let traces = self.old.iter().chain([&self.new]).filter_map(|it| it.trace.as_ref());
-        let until = self.new.observed_at.saturating_sub(1);
+        let until = self.until();
         traces.filter_map(Group::replaced_by).map(move |group| (group, until))
     }
 
-    /// Those that a cutoff misses, since their producer's clock was ahead.
-    fn misdated(&self) -> impl Iterator<Item = AnswerKey> {
-        self.old.iter().filter(|it| it.observed_at >= self.new.observed_at).map(answer_key)
+    /// A cutoff also covers the runs that are under way at its time. An observation that has begun
+    /// after this one may have seen a newer state, so it must stay.
+    fn until(&self) -> u64 {
+        let is_postdated = self.new.made_at() < self.new.observed_at;
+        let before_end = self.new.observed_at.saturating_sub(1);
+        if self.new.class == Class::Observed && !is_postdated {
+            self.new.began_at().min(before_end)
+        } else {
+            before_end
+        }
+    }
+
+    /// Those that a cutoff misses: they were made meanwhile, or their producer's clock was ahead.
+    fn after_cutoff(&self) -> impl Iterator<Item = AnswerKey> {
+        self.old.iter().filter(|it| it.observed_at > self.until()).map(answer_key)
     }
 }
 
@@ -210,9 +222,7 @@ impl Node {
         let (valid, mut held) = self.run_blocking(find).await?;
         // These are named, for older nodes and because their dates may be in the future.
         let ids = self.retract_all(valid, self.is_in_fleet()).await?;
-        if !self.is_in_fleet() {
-            return Ok(ids);
-        }
+        // The cutoffs are needed without a fleet too, for the runs that are under way.
         // What its own observations have replaced must not come back, whoever has made it.
         held.retain(|it| are_replaced || (it.producer == self.id() && it.class == Class::Observed));
         let replaced =
@@ -287,11 +297,11 @@ impl Node {
         let (cassette, me) = (self.cassette().clone(), self.id());
         let find = move || Replacement::find(&cassette, me, id).map_err(ledger_error);
         let replacement = self.run_blocking(find).await?;
-        if !self.is_in_fleet() {
-            let all = replacement.iter().flat_map(|it| &it.old).map(answer_key).collect();
-            return self.retract_all(all, false).await.map(drop);
-        }
-        let misdated: BTreeSet<_> = replacement.iter().flat_map(Replacement::misdated).collect();
+        let named: BTreeSet<_> = if self.is_in_fleet() {
+            replacement.iter().flat_map(Replacement::after_cutoff).collect()
+        } else {
+            replacement.iter().flat_map(|it| &it.old).map(answer_key).collect()
+        };
         self.issue_retractions(move |node| {
             let (cassette, signer) = (node.cassette(), &node.inner.identity);
             let groups = replacement.iter().flat_map(Replacement::groups);
@@ -300,8 +310,8 @@ impl Node {
             Ok(retractions)
         })
         .await?;
-        if !misdated.is_empty() {
-            self.retract_all(misdated, true).await?;
+        if !named.is_empty() {
+            self.retract_all(named, self.is_in_fleet()).await?;
         }
         Ok(())
     }

@@ -32,6 +32,7 @@ use tracing::{Instrument, Span};
 
 use self::overtaken::Overtaken;
 pub(super) use self::record::{provenance, record};
+pub(super) use self::suspension::is_overtaken;
 use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
 use super::function::Function;
@@ -327,8 +328,7 @@ impl Run {
         self.add_nested_calls(&mut tracked)?;
         if self.class.is_memoised() {
             // A client counts the sleep of its machine too.
-            let paused = slept.max(tracked.paused).min(reply.facts.duration);
-            reply.facts.note_pause(self.host.now(), paused);
+            reply.facts.note_pause(self.host.now(), slept.max(tracked.paused));
         }
         let new = if self.has_later_answer(&reply).await {
             Err(NotRecorded::ThisTime("a later run has ended while it stood still"))

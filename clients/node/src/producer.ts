@@ -28,6 +28,8 @@ export const producers = new Map<string, Producer>();
 const withCalls = new WeakSet();
 
 export class Producer {
+  /** Whether other calls may wait for it. */
+  isShared = false;
   readonly #exchange: Exchange;
   readonly #generator: AnyGenerator;
   /** The steps that the consumer has not taken yet. */
@@ -102,7 +104,7 @@ export class Producer {
 
   /** Only a payment is worth that. A nested call may have an effect, which nobody can share. */
   get #mayStepAhead(): boolean {
-    return this.tool.isObserved && !withCalls.has(this.tool.function);
+    return this.isShared && this.tool.isObserved && !withCalls.has(this.tool.function);
   }
 
   #step(resume: () => Step | Promise<Step>): Promise<Step> {

@@ -123,7 +123,8 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
     producer = new Producer(exchange, definition, new WeakRef(consumer));
     // Nobody waits for other runs, so they must not run ahead.
     const isShared = definition.isMemoised && ["normal", "once"].includes(policy);
-    if (isShared && exchange.hasClaim) producers.set(request, producer);
+    producer.isShared = isShared && exchange.hasClaim;
+    if (producer.isShared) producers.set(request, producer);
     dropped.register(consumer, producer, consumer);
     for (let step = producer.next(undefined); ;) {
       const next = await step;

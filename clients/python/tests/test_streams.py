@@ -364,4 +364,11 @@ def test_a_refresh_that_is_held_up_does_not_replace_a_later_observation():
     for _ in quotes.options(policy="write-only")():
         time.sleep(2)
         assert list(quotes()) == [2]
-    assert list(quotes()) != [1]
+    assert list(quotes()) == [2]
+
+
+def test_forget_reaches_a_refresh_on_a_node_without_a_fleet():
+    for _ in tokens.options(policy="write-only")("z"):
+        tokens.forget("z")
+    with pytest.raises(evalmesh.Missing):
+        list(tokens.options(policy="replay")("z"))

@@ -18,7 +18,7 @@ use crate::record::{Root, RootKind, Trace};
 use crate::reply::Reply;
 use crate::request::Class;
 use crate::tools::question::{MAX_CHAIN_LEN, Question};
-use crate::tools::run::{OLDER_NODE, provenance, warn_of_older_answer};
+use crate::tools::run::{OLDER_NODE, is_overtaken, provenance, warn_of_older_answer};
 use crate::tools::{Forget, Tool};
 
 impl<A: Serialize, T, E> Tool<A, T, E> {
@@ -92,6 +92,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
     }
 
+    async fn has_later_reply(&self, asked: &Asked, reply: &Reply) -> Result<bool, EvalError> {
+        let (_, Ok(hit)) = Box::pin(self.find(asked)).await? else { return Ok(false) };
+        Ok(is_overtaken(&self.host, reply, hit.question.id).await)
+    }
+
     /// Retracts what a lookup would still find in place of the `reply` of a refresh. `recorded` is
     /// the reply's question, if it has been recorded.
     async fn forget_replaced(
@@ -101,7 +106,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         recorded: Option<&Question>,
     ) -> Result<(), EvalError> {
         let Some(recorded) = recorded else {
-            if reply.status.is_ok() {
+            if reply.status.is_ok() && !self.has_later_reply(asked, reply).await? {
                 self.forget_results(asked).await?;
             }
             return Ok(());

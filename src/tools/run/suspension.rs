@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Run;
 use crate::client::Host;
+use crate::id::ContentId;
 use crate::node::{Pending, unix_micros};
 use crate::reply::Reply;
 
@@ -51,15 +52,19 @@ pub(super) async fn watch<T>(host: &Host, run: impl Future<Output = T>) -> (T, D
 impl Run {
     /// Whether this run has stood still, and its reply would take the place of a later one.
     pub(super) async fn has_later_answer(&self, reply: &Reply) -> bool {
-        let now = self.host.now();
-        let made_at = reply.facts.made_at(now);
         // Such an answer would have ended a claim.
-        if made_at == now || self.has_claim {
-            return false;
-        }
-        let other = Box::pin(self.host.record_of(self.question.id)).await;
-        matches!(other, Ok(Some(other)) if (made_at..=now).contains(&other.made_at()))
+        !self.has_claim && is_overtaken(&self.host, reply, self.question.id).await
     }
+}
+
+/// Whether a run has stood still, and the answer to `id` is from one that has begun after it.
+pub(in crate::tools) async fn is_overtaken(host: &Host, reply: &Reply, id: ContentId) -> bool {
+    let now = host.now();
+    if reply.facts.made_at(now) == now {
+        return false;
+    }
+    let Ok(Some(other)) = Box::pin(host.record_of(id)).await else { return false };
+    other.began_at() > reply.facts.began_at(now) && other.made_at() <= now
 }
 
 #[cfg(test)]

@@ -69,11 +69,21 @@ impl Facts {
         }
     }
 
-    /// Makes the record of a run that ends `now` older by the time that it has stood still.
-    pub(crate) fn note_pause(&mut self, now: u64, paused: Duration) {
-        let micros = u64::try_from(paused.as_micros()).unwrap_or(u64::MAX);
-        self.note_postdating(now.saturating_sub(micros), now);
+    /// [`Record::began_at`] for a run that ends `now`.
+    pub(crate) fn began_at(&self, now: u64) -> u64 {
+        self.made_at(now).saturating_sub(micros(self.duration))
     }
+
+    /// Takes the time for which a run has stood still off its end, which is `now`.
+    pub(crate) fn note_pause(&mut self, now: u64, paused: Duration) {
+        self.note_postdating(now.saturating_sub(micros(paused.min(self.duration))), now);
+        self.duration =
+            self.duration.saturating_sub(Duration::from_micros(now - self.made_at(now)));
+    }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn real_time(fuel: Option<u64>, observed_at: u64) -> u64 {
@@ -110,10 +120,11 @@ mod tests {
     #[test]
     fn a_pause_adds_to_the_age_even_if_the_record_is_postdated() {
         for observed_at in [NOW, NOW + 60 * SECOND] {
-            let mut facts = Facts::default();
+            let mut facts = Facts { duration: Duration::from_secs(9), ..Facts::default() };
             facts.note_pause(NOW, Duration::from_secs(7));
             facts.note_postdating(NOW, observed_at);
             assert_eq!(facts.made_at(observed_at), NOW - 7 * SECOND);
+            assert_eq!(facts.began_at(NOW), NOW - 9 * SECOND);
         }
     }
 

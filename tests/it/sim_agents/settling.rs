@@ -95,3 +95,18 @@ fn what_was_read_before_a_sleep_does_not_replace_a_later_observation() {
         }
     });
 }
+
+#[test]
+fn of_two_refreshes_the_one_that_begins_later_wins() {
+    for (nodes, first, second) in [(1, 9, 2), (1, 4, 5), (2, 9, 2), (2, 4, 5)] {
+        sim::fleet(nodes).seeds(1).run(async move |fleet| {
+            fleet.sleep(6 * SECOND).await;
+            let earlier = price(&fleet, 0, Policy::WriteOnly, first);
+            fleet.sleep(2 * SECOND).await;
+            price(&fleet, nodes - 1, Policy::WriteOnly, second).join().await;
+            earlier.join().await;
+            fleet.sleep(5 * SECOND).await;
+            assert_eq!(price(&fleet, 0, Policy::Normal, 1).join().await, second);
+        });
+    }
+}

@@ -129,7 +129,8 @@ class Exchange:
         if self._parent:
             self._parent.pending.calls.discard(self)
         # A connection that the function has opened keeps this call, but must not keep a sample.
-        self.tool, self._variant = self.tool.unregistered(), None
+        if not sys.is_finalizing():
+            self.tool, self._variant = self.tool.unregistered(), None
 
     def stack(self) -> "list[Exchange]":
         stack = [self]
