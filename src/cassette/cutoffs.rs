@@ -91,8 +91,12 @@ impl Cassette {
             } else {
                 retraction.by == self.inner.ledger.node()
             };
+            let until = retraction.until;
+            // A record is dated just after a cutoff from the future; see `date_among_cutoffs`.
+            let was_running =
+                record.began_at() < until && until.saturating_add(1) < record.made_at();
             (covers_others || retraction.concerns(record.producer))
-                && record.observed_at <= retraction.until
+                && (record.observed_at <= until || was_running)
         })
     }
 

@@ -140,8 +140,9 @@ impl Replacement {
         let Some(new) = own.max_by_key(|it| it.observed_at) else { return Ok(None) };
         let Some(trace) = &new.trace else { return Ok(None) };
         let Some(call) = trace.call() else { return Ok(None) };
-        if call == id {
-            // It has no other keys. But an earlier run may be under way on a member that is away.
+        if call == id || cassette.is_withdrawn(&new) {
+            // It has no other keys, or they may have the refresh that has overtaken it. But an
+            // earlier run may be under way on a member that is away.
             return Ok(Some(Self { new, old: Vec::new() }));
         }
         let is_replaced = |old: &Record| {
@@ -162,16 +163,10 @@ impl Replacement {
         traces.filter_map(Group::replaced_by).map(move |group| (group, until))
     }
 
-    /// A cutoff also covers the runs that are under way at its time. An observation that has begun
-    /// after this one may have seen a newer state, so it must stay.
+    /// A cutoff also covers the runs that are under way at its time. One that has begun after the
+    /// refresh may have seen a newer state, so it must stay.
     fn until(&self) -> u64 {
-        let is_postdated = self.new.made_at() < self.new.observed_at;
-        let before_end = self.new.observed_at.saturating_sub(1);
-        if self.new.class == Class::Observed && !is_postdated {
-            self.new.began_at().min(before_end)
-        } else {
-            before_end
-        }
+        self.new.began_at().min(self.new.observed_at.saturating_sub(1))
     }
 
     /// Those that a cutoff misses: they were made meanwhile, or their producer's clock was ahead.

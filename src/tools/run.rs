@@ -13,6 +13,7 @@
 //!
 //! Invariant: a reply is recorded only under its full question.
 
+mod later;
 mod overtaken;
 mod record;
 mod suspension;
@@ -30,9 +31,9 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::task::AbortHandle;
 use tracing::{Instrument, Span};
 
+pub(super) use self::later::is_later;
 use self::overtaken::Overtaken;
 pub(super) use self::record::{provenance, record};
-pub(super) use self::suspension::is_overtaken;
 use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
 use super::function::Function;
@@ -259,6 +260,7 @@ impl Run {
     ) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
             let _turn = turn;
+            let number = tape.next_number();
             let (reply, mut tracked) = run.call_function().await?;
             run.add_nested_calls(&mut tracked)?;
             let inputs = match run.classify(&reply, &mut tracked) {
@@ -275,7 +277,9 @@ impl Run {
             let add = move || {
                 let added = Entry::new(&host, heading, &question, &reply)
                     .map(|entry| Entry { recorded_by, ..entry })
-                    .and_then(|entry| tape.add(entry, &replaced).map_err(|it| it.to_string()));
+                    .and_then(|entry| {
+                        tape.add(entry, &replaced, number).map_err(|it| it.to_string())
+                    });
                 // The caller gets the reply in any case, since it may have cost money.
                 if let Err(why) = &added {
                     let tool = question.request.kind();
@@ -330,8 +334,8 @@ impl Run {
             // A client counts the sleep of its machine too.
             reply.facts.note_pause(self.host.now(), slept.max(tracked.paused));
         }
-        let new = if self.has_later_answer(&reply).await {
-            Err(NotRecorded::ThisTime("a later run has ended while it stood still"))
+        let new = if Box::pin(self.has_later_answer(&reply, &tracked.all)).await {
+            Err(NotRecorded::ThisTime("a run that has begun later has ended first"))
         } else {
             self.classify(&reply, &mut tracked)
         };

@@ -372,3 +372,16 @@ def test_forget_reaches_a_refresh_on_a_node_without_a_fleet():
         tokens.forget("z")
     with pytest.raises(evalmesh.Missing):
         list(tokens.options(policy="replay")("z"))
+
+
+@pytest.mark.parametrize("is_taped", [False, True])
+def test_a_refresh_does_not_replace_one_that_has_begun_later(is_taped, tmp_path):
+    @tool(observed=True, version=1, key=None, **({"tape": tmp_path / "tape"} if is_taped else {}))
+    def news(call):
+        ran.append(1)
+        call.exists("same" if is_taped else f"file {len(ran)}")
+        yield len(ran)
+
+    refresh = news.options(policy="write-only")
+    assert [[it, *refresh()] for it in refresh()] == [[1, 2]]
+    assert list(news()) == [2]

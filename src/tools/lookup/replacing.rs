@@ -18,7 +18,7 @@ use crate::record::{Root, RootKind, Trace};
 use crate::reply::Reply;
 use crate::request::Class;
 use crate::tools::question::{MAX_CHAIN_LEN, Question};
-use crate::tools::run::{OLDER_NODE, is_overtaken, provenance, warn_of_older_answer};
+use crate::tools::run::{OLDER_NODE, is_later, provenance, warn_of_older_answer};
 use crate::tools::{Forget, Tool};
 
 impl<A: Serialize, T, E> Tool<A, T, E> {
@@ -94,7 +94,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 
     async fn has_later_reply(&self, asked: &Asked, reply: &Reply) -> Result<bool, EvalError> {
         let (_, Ok(hit)) = Box::pin(self.find(asked)).await? else { return Ok(false) };
-        Ok(is_overtaken(&self.host, reply, hit.question.id).await)
+        let Some(record) = self.host.record_or_successor(&hit.answer).await? else {
+            return Ok(false);
+        };
+        Ok(is_later(&self.host, &record, reply).await)
     }
 
     /// Retracts what a lookup would still find in place of the `reply` of a refresh. `recorded` is
@@ -117,7 +120,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
         for _ in 0..MAX_CHAIN_LEN {
             let (_, Ok(hit)) = self.find(asked).await? else { break };
-            if hit.answer.reply.answer() == reply.answer() {
+            if hit.answer.reply.answer() == reply.answer()
+                || self.has_later_reply(asked, reply).await?
+            {
                 break;
             }
             // Only this one, since the question also has the new answer.

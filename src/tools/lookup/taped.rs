@@ -177,6 +177,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         tape: Arc<Tape>,
         asked: &Asked,
     ) -> Result<bool, EvalError> {
+        tape.forget_runs(asked.first.id);
         let ids = self.find_on(&tape, asked, false).await?.ids();
         if ids.is_empty() {
             return Ok(false);

@@ -6,11 +6,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::Run;
 use crate::client::Host;
-use crate::id::ContentId;
 use crate::node::{Pending, unix_micros};
-use crate::reply::Reply;
 
 /// A busy machine can make a timer this late.
 const MIN_SUSPENSION: Duration = Duration::from_secs(20);
@@ -47,24 +44,6 @@ pub(super) async fn watch<T>(host: &Host, run: impl Future<Output = T>) -> (T, D
         }
     });
     (run.await, last_beat())
-}
-
-impl Run {
-    /// Whether this run has stood still, and its reply would take the place of a later one.
-    pub(super) async fn has_later_answer(&self, reply: &Reply) -> bool {
-        // Such an answer would have ended a claim.
-        !self.has_claim && is_overtaken(&self.host, reply, self.question.id).await
-    }
-}
-
-/// Whether a run has stood still, and the answer to `id` is from one that has begun after it.
-pub(in crate::tools) async fn is_overtaken(host: &Host, reply: &Reply, id: ContentId) -> bool {
-    let now = host.now();
-    if reply.facts.made_at(now) == now {
-        return false;
-    }
-    let Ok(Some(other)) = Box::pin(host.record_of(id)).await else { return false };
-    other.began_at() > reply.facts.began_at(now) && other.made_at() <= now
 }
 
 #[cfg(test)]

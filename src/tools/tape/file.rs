@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
@@ -31,6 +32,10 @@ pub(in crate::tools) struct Tape {
     /// The calls that are running, by their first questions.
     running: Mutex<BTreeMap<ContentId, Weak<tokio::sync::Mutex<()>>>>,
     waits: Mutex<Vec<Weak<Wait>>>,
+    /// Counts the runs that begin, and the calls that are forgotten.
+    count: AtomicU64,
+    /// For the id of an entry or of a call, the number before which runs come too late.
+    settled: Mutex<BTreeMap<ContentId, u64>>,
 }
 
 /// A nested call that waits for its turn, and so holds up its callers.
@@ -159,13 +164,30 @@ impl Tape {
         entries.collect()
     }
 
-    /// Adds an entry, in place of one with its id and of those with the ids `replaced`.
+    /// The number of a run that begins now.
+    pub(in crate::tools) fn next_number(&self) -> u64 {
+        self.count.fetch_add(1, Ordering::SeqCst)
+    }
+
+    /// Keeps the runs of a call that are under way off the tape.
+    pub(in crate::tools) fn forget_runs(&self, call: ContentId) {
+        lock(&self.settled).insert(call, self.next_number());
+    }
+
+    /// Adds an entry, in place of one with its id and of those with the ids `replaced`. It counts
+    /// as replaced itself if a later run has added it, or its call was forgotten meanwhile.
     pub(in crate::tools) fn add(
         &self,
         entry: Entry,
         replaced: &[ContentId],
+        run: u64,
     ) -> Result<(), EvalError> {
         self.change(|entries| {
+            let mut settled = lock(&self.settled);
+            if [entry.id, entry.key].iter().any(|id| settled.get(id).is_some_and(|it| *it > run)) {
+                return;
+            }
+            settled.insert(entry.id, run);
             entries.retain(|old| old.id != entry.id && !replaced.contains(&old.id));
             entries.push(Arc::new(entry));
         })
