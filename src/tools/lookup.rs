@@ -163,10 +163,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             } else {
                 Reason::Forced
             };
+            let old = recorded.as_ref().ok().map(Hit::key);
             let (reply, question) =
                 self.run_alone(&asked, question, recorded.ok(), records).await?;
             if is_refresh {
-                Box::pin(self.finish_refresh(&asked, &reply, question.as_ref())).await;
+                Box::pin(self.finish_refresh(&asked, &reply, question.as_ref(), old)).await;
             }
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
         }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::Asked;
 use crate::error::EvalError;
-use crate::id::Digest;
+use crate::id::{ContentId, Digest};
 use crate::memo::dependency::Dependency;
 use crate::node::Selection;
 use crate::node::control::calls;
@@ -86,8 +86,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
         reply: &Reply,
         recorded: Option<&Question>,
+        old: Option<(ContentId, Digest)>,
     ) {
-        if let Err(error) = self.forget_replaced(asked, reply, recorded).await {
+        if let Err(error) = self.forget_replaced(asked, reply, recorded, old).await {
             warn_of_older_answer(&asked.first, &error);
         }
     }
@@ -101,12 +102,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     }
 
     /// Retracts what a lookup would still find in place of the `reply` of a refresh. `recorded` is
-    /// the reply's question, if it has been recorded.
+    /// the reply's question, if it has been recorded. `old` was found before the run.
     async fn forget_replaced(
         &self,
         asked: &Asked,
         reply: &Reply,
         recorded: Option<&Question>,
+        old: Option<(ContentId, Digest)>,
     ) -> Result<(), EvalError> {
         let Some(recorded) = recorded else {
             if reply.status.is_ok() && !self.has_later_reply(asked, reply).await? {
@@ -115,7 +117,15 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             return Ok(());
         };
         if recorded.request.class == Class::Observed {
-            // Another observation that is found now is a later one.
+            // The old one stays if a cutoff from a clock that is ahead has covered the refresh. Any
+            // other that is found now is a later one.
+            if old.is_some_and(|(_, answer)| answer != reply.answer())
+                && let (_, Ok(hit)) = self.find(asked).await?
+                && old == Some(hit.key())
+                && !self.has_later_reply(asked, reply).await?
+            {
+                self.forget_results(asked).await?;
+            }
             return Ok(());
         }
         for _ in 0..MAX_CHAIN_LEN {

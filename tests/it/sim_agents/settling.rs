@@ -110,3 +110,15 @@ fn of_two_refreshes_the_one_that_begins_later_wins() {
         });
     }
 }
+
+#[test]
+fn a_refresh_ends_the_answer_of_a_node_whose_clock_is_ahead() {
+    sim::fleet(2).seeds(1).run(async |fleet| {
+        fleet.jump_clock(1, 20);
+        price(&fleet, 1, Policy::WriteOnly, 1).join().await;
+        fleet.sleep(SECOND).await;
+        price(&fleet, 0, Policy::WriteOnly, 30).join().await;
+        fleet.sleep(SECOND).await;
+        assert_ne!(price(&fleet, 1, Policy::Normal, 2).join().await, 1);
+    });
+}
