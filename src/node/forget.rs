@@ -163,10 +163,15 @@ impl Replacement {
         traces.filter_map(Group::replaced_by).map(move |group| (group, until))
     }
 
-    /// A cutoff also covers the runs that are under way at its time. One that has begun after the
-    /// refresh may have seen a newer state, so it must stay.
+    /// A cutoff also covers the runs that are under way at its time. An observation that has begun
+    /// after the refresh may have seen a newer state, so it must stay.
     fn until(&self) -> u64 {
-        self.new.began_at().min(self.new.observed_at.saturating_sub(1))
+        let before_end = self.new.observed_at.saturating_sub(1);
+        if self.new.class == Class::Observed {
+            self.new.began_at().min(before_end)
+        } else {
+            before_end
+        }
     }
 
     /// Those that a cutoff misses: they were made meanwhile, or their producer's clock was ahead.

@@ -318,7 +318,7 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    const isRefresh = this.isMemoised && this.question.policy === "write-only" && !this.isTaped;
+    const isRefresh = this.isMemoised && this.question.policy === "write-only";
     if (isRefresh && this.#hasGivenUp) {
       // The node takes that for a failed refresh, and keeps the old answer.
       await this.#forget().catch((error: unknown) => {

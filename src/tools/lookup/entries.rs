@@ -52,13 +52,15 @@ impl Match {
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) matches: Vec<Match>,
+    /// Those that differ only in their nested calls, and so may fit again later.
+    pub(super) outdated: Vec<Match>,
     /// Of the other entries with the same arguments, the one with the fewest changed inputs.
     pub(super) nearest: Option<Nearest>,
 }
 
 impl Found {
     pub(super) fn ids(&self) -> Vec<ContentId> {
-        self.matches.iter().map(|it| it.entry.id).collect()
+        self.matches.iter().chain(&self.outdated).map(|it| it.entry.id).collect()
     }
 }
 
@@ -112,6 +114,8 @@ impl<'a> Search<'a> {
             }
             if self.is_replay && lacks_only_keys(&changed) {
                 without_keys.push(matched);
+            } else if changed.iter().all(|it| is_answer(it) || it.tool().is_some()) {
+                found.outdated.push(matched);
             }
             if found.nearest.as_ref().is_none_or(|nearest| changed.len() < nearest.differs.len()) {
                 let differs = changed.iter().map(|it| label(it.kind, &it.name)).collect();

@@ -10,10 +10,11 @@ use super::entries::{Found, Match, Search};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Origin;
+use crate::id::ContentId;
 use crate::tools::encoding::Encoded;
 use crate::tools::nested::{Outer, has_unchecked_calls};
 use crate::tools::question::Answered;
-use crate::tools::run::Run;
+use crate::tools::run::{Run, warn_of_older_answer};
 use crate::tools::tape::{Entry, Heading, Tape, nearest};
 use crate::tools::variants::outer;
 use crate::tools::{Miss, Nearest, NoAnswer, Tool};
@@ -140,7 +141,19 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let outer = self.as_outer()?;
             // Those of other copies stay, so that a replay sees whether the copies disagree.
             found.matches.retain(|it| !it.is_of_other_copy(&outer));
-            run.on_tape(tape, self.heading(&asked)?, found.ids(), turn).await?
+            found.outdated.retain(|it| !reads && !it.is_of_other_copy(&outer));
+            let heading = self.heading(&asked)?;
+            let (reply, question) =
+                run.on_tape(Arc::clone(&tape), heading, found.ids(), turn).await?;
+            // The old answer must not outlive a refresh that has succeeded without being recorded.
+            if !reads
+                && question.is_none()
+                && reply.status.is_ok()
+                && let Err(error) = self.remove_from(tape, found.ids()).await
+            {
+                warn_of_older_answer(&asked.first, &error);
+            }
+            (reply, question)
         } else {
             run.alone(false).await?
         };
@@ -171,7 +184,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         outer(&self.host, &self.workspace, &self.catalog, self.checked_identity()?)
     }
 
-    /// Removes the entries that fit the call. Returns whether there were any.
+    /// Removes the call's entries for the present inputs. Returns whether there were any.
     pub(in crate::tools) async fn forget_on(
         &self,
         tape: Arc<Tape>,
@@ -179,6 +192,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<bool, EvalError> {
         tape.forget_runs(asked.first.id);
         let ids = self.find_on(&tape, asked, false).await?.ids();
+        self.remove_from(tape, ids).await
+    }
+
+    async fn remove_from(&self, tape: Arc<Tape>, ids: Vec<ContentId>) -> Result<bool, EvalError> {
         if ids.is_empty() {
             return Ok(false);
         }

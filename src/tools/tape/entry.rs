@@ -129,6 +129,13 @@ pub(in crate::tools) struct Entry {
 }
 
 impl Entry {
+    /// Whether both are of one call, and have not found any input different, nested answers aside.
+    pub(super) fn may_answer_like(&self, other: &Self) -> bool {
+        let mut inputs = self.inputs.iter().filter(|(input, _)| input.kind != RootKind::Reply);
+        self.key == other.key
+            && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
+    }
+
     /// The entry for a reply to a full question. Fails if it would show a secret.
     pub(in crate::tools) fn new(
         host: &Host,

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -32,10 +33,12 @@ pub(in crate::tools) struct Tape {
     /// The calls that are running, by their first questions.
     running: Mutex<BTreeMap<ContentId, Weak<tokio::sync::Mutex<()>>>>,
     waits: Mutex<Vec<Weak<Wait>>>,
-    /// Counts the runs that begin, and the calls that are forgotten.
+    /// Orders the starts and ends of runs, and the calls of `forget`.
     count: AtomicU64,
-    /// For the id of an entry or of a call, the number before which runs come too late.
-    settled: Mutex<BTreeMap<ContentId, u64>>,
+    /// When each call was last forgotten.
+    forgotten: Mutex<BTreeMap<ContentId, u64>>,
+    /// When the runs of the entries that this process has added began and ended.
+    runs: Mutex<BTreeMap<ContentId, Range<u64>>>,
 }
 
 /// A nested call that waits for its turn, and so holds up its callers.
@@ -171,23 +174,29 @@ impl Tape {
 
     /// Keeps the runs of a call that are under way off the tape.
     pub(in crate::tools) fn forget_runs(&self, call: ContentId) {
-        lock(&self.settled).insert(call, self.next_number());
+        lock(&self.forgotten).insert(call, self.next_number());
     }
 
-    /// Adds an entry, in place of one with its id and of those with the ids `replaced`. It counts
-    /// as replaced itself if a later run has added it, or its call was forgotten meanwhile.
+    /// Adds an entry, in place of one with its id and of those with the ids `replaced`. Of
+    /// overlapping runs, the one that has begun later stays.
     pub(in crate::tools) fn add(
         &self,
         entry: Entry,
         replaced: &[ContentId],
-        run: u64,
+        began: u64,
     ) -> Result<(), EvalError> {
         self.change(|entries| {
-            let mut settled = lock(&self.settled);
-            if [entry.id, entry.key].iter().any(|id| settled.get(id).is_some_and(|it| *it > run)) {
+            let mut runs = lock(&self.runs);
+            let rival_run = |other: &Entry| {
+                runs.get(&other.id).filter(|run| run.end > began && other.may_answer_like(&entry))
+            };
+            let is_overtaken =
+                entries.iter().filter_map(|it| rival_run(it)).any(|it| it.start > began);
+            if is_overtaken || lock(&self.forgotten).get(&entry.key).is_some_and(|at| *at > began) {
                 return;
             }
-            settled.insert(entry.id, run);
+            entries.retain(|other| rival_run(other).is_none());
+            runs.insert(entry.id, began..self.next_number());
             entries.retain(|old| old.id != entry.id && !replaced.contains(&old.id));
             entries.push(Arc::new(entry));
         })

@@ -149,3 +149,15 @@ async fn an_inner_tool_that_is_made_on_first_use_is_replayed() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_forgotten_entry_does_not_come_back_with_its_nested_answer() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let (tape, text) = (top.path().join("tape"), "file".to_owned());
+    let inner = agent(&node, "a", "same").in_dir(top.path()).tape(&tape);
+    let asks = outer(&node, inner.clone()).tape(&tape);
+    value(&asks).await;
+    assert!(inner.forget(&text).await.unwrap() && asks.forget(&text).await.unwrap());
+    value(&inner).await;
+    assert_eq!(origin(&asks).await, Origin::Computed);
+}

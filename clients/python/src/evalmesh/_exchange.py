@@ -598,7 +598,7 @@ class Exchange:
 
     async def _forget_replaced(self) -> None:
         """The node takes a refresh that was given up for a failed one, and keeps the old answer."""
-        is_refresh = self.is_memoised and self._policy == "write-only" and not self._is_taped()
+        is_refresh = self.is_memoised and self._policy == "write-only"
         if is_refresh and self._has_given_up:
             try:
                 await self._forget()
