@@ -162,6 +162,12 @@ impl UsedAnswers {
     }
 }
 
+/// Whether an input is the answer of a nested call or command.
+pub(super) fn is_answer(input: &Dependency) -> bool {
+    let inner = elsewhere(input.kind, &input.name).map(|(_, inner)| inner.kind);
+    inner.unwrap_or(input.kind) == RootKind::Reply
+}
+
 /// Whether a key has answers of nested tools, and not all that is needed to check them. 490660e6
 /// made such keys. A command adds an answer too, but always together with its inputs.
 pub(super) fn has_unchecked_calls<'a>(key: impl IntoIterator<Item = &'a Dependency>) -> bool {

@@ -17,6 +17,7 @@ mod later;
 mod overtaken;
 mod record;
 mod suspension;
+mod taped;
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -27,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tracing::{Instrument, Span};
 
@@ -41,11 +42,9 @@ use super::identity::Identity;
 use super::items::{Audience, Generators, Unshared};
 use super::nested::has_unchecked_calls;
 use super::question::{CallStack, Question};
-use super::tape::{Entry, Heading, Tape};
 use super::variants::{Began, Catalog, outer};
 use super::workspace::Workspace;
 use super::{Tool, items};
-use crate::client::policy::NotTaped;
 use crate::client::stream_reader::Source;
 use crate::client::{Host, warn_user};
 use crate::error::{EvalError, LimitHit};
@@ -247,50 +246,6 @@ impl Run {
             Ok(_) => {}
             Err(error) => warn_of_older_answer(&self.question, &error.into()),
         }
-    }
-
-    /// Runs the tool, and adds its reply to a tape, in place of the entries `replaced`. Holds
-    /// `turn` until then.
-    pub(super) async fn on_tape(
-        self,
-        tape: Arc<Tape>,
-        heading: Heading,
-        replaced: Vec<ContentId>,
-        turn: Option<OwnedMutexGuard<()>>,
-    ) -> Result<Returned, EvalError> {
-        self.spawn(async move |run| {
-            let _turn = turn;
-            let number = tape.next_number();
-            let (reply, mut tracked) = run.call_function().await?;
-            run.add_nested_calls(&mut tracked)?;
-            let inputs = match run.classify(&reply, &mut tracked) {
-                Ok(inputs) => inputs,
-                Err(why) => {
-                    run.host.report_not_taped(NotTaped::because(why.reason()));
-                    return Ok((reply, None));
-                }
-            };
-            let question = run.question.extended(inputs)?.with_tools(tracked.tools);
-            let host = run.host.clone();
-            let recorded_by =
-                run.identity.as_ref().map(|it| run.catalog.copy_of(it)).transpose()?;
-            let add = move || {
-                let added = Entry::new(&host, heading, &question, &reply)
-                    .map(|entry| Entry { recorded_by, ..entry })
-                    .and_then(|entry| {
-                        tape.add(entry, &replaced, number).map_err(|it| it.to_string())
-                    });
-                // The caller gets the reply in any case, since it may have cost money.
-                if let Err(why) = &added {
-                    let tool = question.request.kind();
-                    warn_user(&format!("a call of `{tool}` is not on the tape: {why}"));
-                    host.report_not_taped(NotTaped { why: why.clone(), is_failure: true });
-                }
-                (reply, added.ok().map(|()| question))
-            };
-            run.host.blocking(add).await
-        })
-        .await
     }
 
     /// Runs `work` as a task. Dropping the future aborts it, unless the tool must finish. A

@@ -6,7 +6,7 @@
 //!
 //! Invariant: an entry fits only if each of its nested calls would be answered as it was then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::memo::fingerprint::of_variable;
 use crate::record::RootKind;
 use crate::tools::call::command;
 use crate::tools::miss::label;
-use crate::tools::nested::{DefinitionsByName, Outer, has_unchecked_calls};
+use crate::tools::nested::{DefinitionsByName, Outer, has_unchecked_calls, is_answer};
 use crate::tools::tape::{Entry, nearest};
 use crate::tools::workspace::elsewhere;
 use crate::tools::{Nearest, Tool};
@@ -52,8 +52,13 @@ impl Match {
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) matches: Vec<Match>,
-    /// Those that differ only in their nested calls, and so may fit again later.
+    /// Those that differ only in their nested answers, and so may fit again later.
     pub(super) outdated: Vec<Match>,
+    /// Those that were recorded with other definitions of inner tools.
+    pub(super) redefined: Vec<Match>,
+    /// Whether one of those has another answer than the first match, from the same versions of
+    /// inner tools. It may be that of a copy which has run while fewer of them existed.
+    pub(super) has_dissent: bool,
     /// Of the other entries with the same arguments, the one with the fewest changed inputs.
     pub(super) nearest: Option<Nearest>,
 }
@@ -114,8 +119,10 @@ impl<'a> Search<'a> {
             }
             if self.is_replay && lacks_only_keys(&changed) {
                 without_keys.push(matched);
-            } else if changed.iter().all(|it| is_answer(it) || it.tool().is_some()) {
+            } else if changed.iter().all(|it| is_answer(it)) {
                 found.outdated.push(matched);
+            } else if changed.iter().all(|it| it.tool().is_some()) {
+                found.redefined.push(matched);
             }
             if found.nearest.as_ref().is_none_or(|nearest| changed.len() < nearest.differs.len()) {
                 let differs = changed.iter().map(|it| label(it.kind, &it.name)).collect();
@@ -130,7 +137,27 @@ impl<'a> Search<'a> {
         {
             found.matches = without_keys;
         }
+        found.has_dissent = found.matches.first().is_some_and(|first| {
+            found.redefined.iter().any(|it| {
+                answer(it) != answer(first) && self.asks_other_variants(&it.entry, &first.entry)
+            })
+        });
         Ok(found)
+    }
+
+    /// Whether two entries have made different nested calls, of the same names and versions.
+    fn asks_other_variants(&self, one: &Entry, other: &Entry) -> bool {
+        let calls = |outer: &Entry| -> BTreeSet<ContentId> {
+            let inputs = outer.inputs.keys().filter(|it| is_answer(it));
+            let plain = |it: &Dependency| elsewhere(it.kind, &it.name).map(|(_, inner)| inner);
+            inputs.filter_map(|it| plain(it).as_ref().unwrap_or(it).name.parse().ok()).collect()
+        };
+        let versions = |ids: &BTreeSet<ContentId>| -> BTreeSet<_> {
+            let inner = self.entries.iter().filter(|it| ids.contains(&it.id));
+            inner.map(|it| (&it.heading.tool, it.heading.version)).collect()
+        };
+        let [one, other] = [one, other].map(calls);
+        one != other && versions(&one) == versions(&other)
     }
 
     /// What the nested call or command of `outer` that `input` names would be answered with now.
@@ -174,12 +201,6 @@ impl<'a> Search<'a> {
         }
         .boxed()
     }
-}
-
-/// Whether an input is the answer of a nested call or command.
-fn is_answer(input: &Dependency) -> bool {
-    let inner = elsewhere(input.kind, &input.name).map(|(_, inner)| inner.kind);
-    inner.unwrap_or(input.kind) == RootKind::Reply
 }
 
 /// Whether an input is a variable with a credential, and has no real value now, as in CI.

@@ -10,12 +10,11 @@ use super::entries::{Found, Match, Search};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Origin;
-use crate::id::ContentId;
 use crate::tools::encoding::Encoded;
 use crate::tools::nested::{Outer, has_unchecked_calls};
 use crate::tools::question::Answered;
-use crate::tools::run::{Run, warn_of_older_answer};
-use crate::tools::tape::{Entry, Heading, Tape, nearest};
+use crate::tools::run::Run;
+use crate::tools::tape::{Entry, Heading, Take, Tape, nearest};
 use crate::tools::variants::outer;
 use crate::tools::{Miss, Nearest, NoAnswer, Tool};
 
@@ -142,18 +141,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // Those of other copies stay, so that a replay sees whether the copies disagree.
             found.matches.retain(|it| !it.is_of_other_copy(&outer));
             found.outdated.retain(|it| !reads && !it.is_of_other_copy(&outer));
-            let heading = self.heading(&asked)?;
-            let (reply, question) =
-                run.on_tape(Arc::clone(&tape), heading, found.ids(), turn).await?;
-            // The old answer must not outlive a refresh that has succeeded without being recorded.
-            if !reads
-                && question.is_none()
-                && reply.status.is_ok()
-                && let Err(error) = self.remove_from(tape, found.ids()).await
-            {
-                warn_of_older_answer(&asked.first, &error);
-            }
-            (reply, question)
+            let take = Take {
+                call: asked.first.id,
+                began: tape.next_number(),
+                replaced: found.ids(),
+                is_refresh: !reads,
+            };
+            run.on_tape(tape, self.heading(&asked)?, take, turn).await?
         } else {
             run.alone(false).await?
         };
@@ -176,7 +170,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
         // If copies with a choice have disagreed, it cannot be told which of them this one is.
         let answer = |it: &Match| it.entry.reply.answer();
-        let do_agree = of_others.windows(2).all(|it| answer(it[0]) == answer(it[1]));
+        let do_agree =
+            !found.has_dissent && of_others.windows(2).all(|it| answer(it[0]) == answer(it[1]));
         Ok(of_others.first().copied().filter(|_| do_agree && !asked.may_run))
     }
 
@@ -191,11 +186,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
     ) -> Result<bool, EvalError> {
         tape.forget_runs(asked.first.id);
-        let ids = self.find_on(&tape, asked, false).await?.ids();
-        self.remove_from(tape, ids).await
-    }
-
-    async fn remove_from(&self, tape: Arc<Tape>, ids: Vec<ContentId>) -> Result<bool, EvalError> {
+        let found = self.find_on(&tape, asked, false).await?;
+        let mut ids = found.ids();
+        ids.extend(found.redefined.iter().map(|it| it.entry.id));
         if ids.is_empty() {
             return Ok(false);
         }

@@ -15,6 +15,7 @@ use crate::reply::{Payload, Reply, Status};
 use crate::stream::{add_items, items_of};
 use crate::tools::encoding::{Any, Encoded, decode, from_exact, to_exact};
 use crate::tools::identity::Identity;
+use crate::tools::nested::is_answer;
 use crate::tools::question::Question;
 
 /// What a line shows of its call, for people. Lookups do not use it.
@@ -131,9 +132,18 @@ pub(in crate::tools) struct Entry {
 impl Entry {
     /// Whether both are of one call, and have not found any input different, nested answers aside.
     pub(super) fn may_answer_like(&self, other: &Self) -> bool {
-        let mut inputs = self.inputs.iter().filter(|(input, _)| input.kind != RootKind::Reply);
+        let mut inputs = self.inputs.iter().filter(|(input, _)| !is_answer(input));
         self.key == other.key
             && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
+    }
+
+    /// Whether both have read the same and made the same nested calls, whatever other tools of
+    /// those names existed.
+    pub(super) fn has_same_calls(&self, other: &Self) -> bool {
+        let mut read = self.inputs.iter().filter(|(it, _)| !is_answer(it) && it.tool().is_none());
+        self.key == other.key
+            && self.inputs.keys().eq(other.inputs.keys())
+            && read.all(|(input, own)| other.inputs.get(input) == Some(own))
     }
 
     /// The entry for a reply to a full question. Fails if it would show a secret.

@@ -41,6 +41,18 @@ pub(in crate::tools) struct Tape {
     runs: Mutex<BTreeMap<ContentId, Range<u64>>>,
 }
 
+/// A run whose reply is to go on a tape.
+#[derive(Clone)]
+pub(in crate::tools) struct Take {
+    /// Its first question.
+    pub(in crate::tools) call: ContentId,
+    /// A [`Tape::next_number`].
+    pub(in crate::tools) began: u64,
+    /// The entries whose place it takes, as found before the run.
+    pub(in crate::tools) replaced: Vec<ContentId>,
+    pub(in crate::tools) is_refresh: bool,
+}
+
 /// A nested call that waits for its turn, and so holds up its callers.
 struct Wait {
     callers: BTreeSet<ContentId>,
@@ -177,27 +189,49 @@ impl Tape {
         lock(&self.forgotten).insert(call, self.next_number());
     }
 
-    /// Adds an entry, in place of one with its id and of those with the ids `replaced`. Of
-    /// overlapping runs, the one that has begun later stays.
+    /// Removes what a run would have replaced, and keeps earlier runs off the tape.
+    pub(in crate::tools) fn clear_before(&self, take: &Take) -> Result<(), EvalError> {
+        let raise = |at: &mut u64| *at = take.began.max(*at);
+        raise(lock(&self.forgotten).entry(take.call).or_default());
+        let is_replaced = |it: &Arc<Entry>| match lock(&self.runs).get(&it.id) {
+            Some(run) if run.end > take.began => it.key == take.call && run.start < take.began,
+            _ => take.replaced.contains(&it.id),
+        };
+        if !self.entries()?.iter().any(is_replaced) {
+            return Ok(());
+        }
+        self.change(|entries| entries.retain(|it| !is_replaced(it)))
+    }
+
+    /// Adds an entry. Of overlapping runs, the one that has begun later stays. With `has_choice`,
+    /// other copies of the tool may have asked other inner tools, so their entries stay too.
     pub(in crate::tools) fn add(
         &self,
         entry: Entry,
-        replaced: &[ContentId],
-        began: u64,
+        take: &Take,
+        has_choice: bool,
     ) -> Result<(), EvalError> {
         self.change(|entries| {
             let mut runs = lock(&self.runs);
             let rival_run = |other: &Entry| {
-                runs.get(&other.id).filter(|run| run.end > began && other.may_answer_like(&entry))
+                let run = runs.get(&other.id).filter(|run| run.end > take.began)?;
+                let is_same_tool = !has_choice || other.recorded_by == entry.recorded_by;
+                let is_rival = is_same_tool && other.may_answer_like(&entry);
+                (is_rival || other.has_same_calls(&entry)).then_some(run)
             };
-            let is_overtaken =
-                entries.iter().filter_map(|it| rival_run(it)).any(|it| it.start > began);
-            if is_overtaken || lock(&self.forgotten).get(&entry.key).is_some_and(|at| *at > began) {
+            let forgotten_at = lock(&self.forgotten).get(&take.call).copied();
+            let starts = entries.iter().filter_map(|it| rival_run(it)).map(|run| run.start);
+            if starts.chain(forgotten_at).any(|at| at > take.began) {
                 return;
             }
-            entries.retain(|other| rival_run(other).is_none());
-            runs.insert(entry.id, began..self.next_number());
-            entries.retain(|old| old.id != entry.id && !replaced.contains(&old.id));
+            let is_replaced = |old: &Entry| {
+                old.id == entry.id
+                    || take.replaced.contains(&old.id)
+                    || rival_run(old).is_some()
+                    || (take.is_refresh && old.has_same_calls(&entry))
+            };
+            entries.retain(|old| !is_replaced(old));
+            runs.insert(entry.id, take.began..self.next_number());
             entries.push(Arc::new(entry));
         })
     }

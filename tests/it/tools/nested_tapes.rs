@@ -161,3 +161,14 @@ async fn a_forgotten_entry_does_not_come_back_with_its_nested_answer() {
     value(&inner).await;
     assert_eq!(origin(&asks).await, Origin::Computed);
 }
+
+#[tokio::test]
+async fn a_session_that_records_anew_keeps_its_runs_with_other_models() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    for policy in [Policy::WriteOnly, Policy::Replay] {
+        for name in ["small", "large"] {
+            let asks = outer(&node, model(&node, 1, name)).tape(top.path().join("tape"));
+            assert_eq!(value(&asks.with(policy)).await, format!("{name} 1"));
+        }
+    }
+}

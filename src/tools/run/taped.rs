@@ -1,0 +1,75 @@
+//! Runs a tool whose reply goes on a tape.
+
+use std::sync::Arc;
+
+use tokio::sync::OwnedMutexGuard;
+
+use super::{Returned, Run, warn_of_older_answer};
+use crate::client::policy::NotTaped;
+use crate::client::warn_user;
+use crate::error::EvalError;
+use crate::tools::tape::{Entry, Heading, Take, Tape};
+use crate::tools::variants::outer;
+
+impl Run {
+    /// Runs the tool, and adds its reply to a tape. Holds `turn` until then.
+    pub(in crate::tools) async fn on_tape(
+        self,
+        tape: Arc<Tape>,
+        heading: Heading,
+        take: Take,
+        turn: Option<OwnedMutexGuard<()>>,
+    ) -> Result<Returned, EvalError> {
+        self.spawn(async move |run| {
+            let _turn = turn;
+            let (reply, question) = run.add_to(Arc::clone(&tape), heading, take.clone()).await?;
+            // The old answer must not outlive a refresh that has succeeded without being recorded.
+            if take.is_refresh
+                && question.is_none()
+                && reply.status.is_ok()
+                && let Err(error) = run.host.blocking(move || tape.clear_before(&take)).await?
+            {
+                warn_of_older_answer(&run.question, &error);
+            }
+            Ok((reply, question))
+        })
+        .await
+    }
+
+    async fn add_to(
+        &self,
+        tape: Arc<Tape>,
+        heading: Heading,
+        take: Take,
+    ) -> Result<Returned, EvalError> {
+        let (reply, mut tracked) = self.call_function().await?;
+        self.add_nested_calls(&mut tracked)?;
+        let inputs = match self.classify(&reply, &mut tracked) {
+            Ok(inputs) => inputs,
+            Err(why) => {
+                self.host.report_not_taped(NotTaped::because(why.reason()));
+                return Ok((reply, None));
+            }
+        };
+        let question = self.question.extended(inputs)?.with_tools(tracked.tools);
+        let host = self.host.clone();
+        let as_outer = |identity| outer(&self.host, &self.workspace, &self.catalog, identity);
+        let outer = self.identity.as_ref().map(as_outer).transpose()?;
+        let recorded_by = outer.as_ref().map(|it| it.copy);
+        let has_choice =
+            outer.is_some_and(|outer| question.tools.values().any(|it| it.is_ambiguous(&outer)));
+        let add = move || {
+            let added = Entry::new(&host, heading, &question, &reply)
+                .map(|entry| Entry { recorded_by, ..entry })
+                .and_then(|entry| tape.add(entry, &take, has_choice).map_err(|it| it.to_string()));
+            // The caller gets the reply in any case, since it may have cost money.
+            if let Err(why) = &added {
+                let tool = question.request.kind();
+                warn_user(&format!("a call of `{tool}` is not on the tape: {why}"));
+                host.report_not_taped(NotTaped { why: why.clone(), is_failure: true });
+            }
+            (reply, added.ok().map(|()| question))
+        };
+        self.host.blocking(add).await
+    }
+}
