@@ -6,7 +6,7 @@
 //!
 //! Invariant: an entry fits only if each of its nested calls would be answered as it was then.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -24,7 +24,6 @@ use crate::tools::call::command;
 use crate::tools::miss::label;
 use crate::tools::nested::{DefinitionsByName, Outer, has_unchecked_calls, is_answer};
 use crate::tools::tape::{Entry, nearest};
-use crate::tools::workspace::elsewhere;
 use crate::tools::{Nearest, Tool};
 
 /// The value of an API key that is missing for a replay. The SDKs refuse to start without one.
@@ -56,9 +55,6 @@ pub(super) struct Found {
     pub(super) outdated: Vec<Match>,
     /// Those that were recorded with other definitions of inner tools.
     pub(super) redefined: Vec<Match>,
-    /// Whether one of those has another answer than the first match, from the same versions of
-    /// inner tools. It may be that of a copy which has run while fewer of them existed.
-    pub(super) has_dissent: bool,
     /// Of the other entries with the same arguments, the one with the fewest changed inputs.
     pub(super) nearest: Option<Nearest>,
 }
@@ -137,27 +133,7 @@ impl<'a> Search<'a> {
         {
             found.matches = without_keys;
         }
-        found.has_dissent = found.matches.first().is_some_and(|first| {
-            found.redefined.iter().any(|it| {
-                answer(it) != answer(first) && self.asks_other_variants(&it.entry, &first.entry)
-            })
-        });
         Ok(found)
-    }
-
-    /// Whether two entries have made different nested calls, of the same names and versions.
-    fn asks_other_variants(&self, one: &Entry, other: &Entry) -> bool {
-        let calls = |outer: &Entry| -> BTreeSet<ContentId> {
-            let inputs = outer.inputs.keys().filter(|it| is_answer(it));
-            let plain = |it: &Dependency| elsewhere(it.kind, &it.name).map(|(_, inner)| inner);
-            inputs.filter_map(|it| plain(it).as_ref().unwrap_or(it).name.parse().ok()).collect()
-        };
-        let versions = |ids: &BTreeSet<ContentId>| -> BTreeSet<_> {
-            let inner = self.entries.iter().filter(|it| ids.contains(&it.id));
-            inner.map(|it| (&it.heading.tool, it.heading.version)).collect()
-        };
-        let [one, other] = [one, other].map(calls);
-        one != other && versions(&one) == versions(&other)
     }
 
     /// What the nested call or command of `outer` that `input` names would be answered with now.

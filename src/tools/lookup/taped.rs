@@ -170,8 +170,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
         // If copies with a choice have disagreed, it cannot be told which of them this one is.
         let answer = |it: &Match| it.entry.reply.answer();
-        let do_agree =
-            !found.has_dissent && of_others.windows(2).all(|it| answer(it[0]) == answer(it[1]));
+        let do_agree = of_others.windows(2).all(|it| answer(it[0]) == answer(it[1]));
         Ok(of_others.first().copied().filter(|_| do_agree && !asked.may_run))
     }
 

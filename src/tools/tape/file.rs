@@ -225,10 +225,12 @@ impl Tape {
                 return;
             }
             let is_replaced = |old: &Entry| {
+                // One with the same answer may serve a caller that has other tools.
+                let differs = || old.reply.answer() != entry.reply.answer();
                 old.id == entry.id
                     || take.replaced.contains(&old.id)
                     || rival_run(old).is_some()
-                    || (take.is_refresh && old.has_same_calls(&entry))
+                    || (take.is_refresh && old.has_same_calls(&entry) && differs())
             };
             entries.retain(|old| !is_replaced(old));
             runs.insert(entry.id, take.began..self.next_number());
