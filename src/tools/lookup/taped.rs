@@ -14,7 +14,7 @@ use crate::tools::encoding::Encoded;
 use crate::tools::nested::{Outer, has_unchecked_calls};
 use crate::tools::question::Answered;
 use crate::tools::run::Run;
-use crate::tools::tape::{Entry, Heading, Take, Tape, nearest};
+use crate::tools::tape::{Attempt, Entry, Heading, Tape, nearest};
 use crate::tools::variants::outer;
 use crate::tools::{Miss, Nearest, NoAnswer, Tool};
 
@@ -141,13 +141,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // Those of other copies stay, so that a replay sees whether the copies disagree.
             found.matches.retain(|it| !it.is_of_other_copy(&outer));
             found.outdated.retain(|it| !reads && !it.is_of_other_copy(&outer));
-            let take = Take {
+            let attempt = Attempt {
                 call: asked.first.id,
                 began: tape.next_number(),
                 replaced: found.ids(),
                 is_refresh: !reads,
             };
-            run.on_tape(tape, self.heading(&asked)?, take, turn).await?
+            run.on_tape(tape, self.heading(&asked)?, attempt, turn).await?
         } else {
             run.alone(false).await?
         };

@@ -8,7 +8,7 @@ use super::{Returned, Run, warn_of_older_answer};
 use crate::client::policy::NotTaped;
 use crate::client::warn_user;
 use crate::error::EvalError;
-use crate::tools::tape::{Entry, Heading, Take, Tape};
+use crate::tools::tape::{Attempt, Entry, Heading, Tape};
 use crate::tools::variants::outer;
 
 impl Run {
@@ -17,17 +17,17 @@ impl Run {
         self,
         tape: Arc<Tape>,
         heading: Heading,
-        take: Take,
+        attempt: Attempt,
         turn: Option<OwnedMutexGuard<()>>,
     ) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
             let _turn = turn;
-            let (reply, question) = run.add_to(Arc::clone(&tape), heading, take.clone()).await?;
+            let (reply, question) = run.add_to(Arc::clone(&tape), heading, attempt.clone()).await?;
             // The old answer must not outlive a refresh that has succeeded without being recorded.
-            if take.is_refresh
+            if attempt.is_refresh
                 && question.is_none()
                 && reply.status.is_ok()
-                && let Err(error) = run.host.blocking(move || tape.clear_before(&take)).await?
+                && let Err(error) = run.host.blocking(move || tape.clear_before(&attempt)).await?
             {
                 warn_of_older_answer(&run.question, &error);
             }
@@ -40,7 +40,7 @@ impl Run {
         &self,
         tape: Arc<Tape>,
         heading: Heading,
-        take: Take,
+        attempt: Attempt,
     ) -> Result<Returned, EvalError> {
         let (reply, mut tracked) = self.call_function().await?;
         self.add_nested_calls(&mut tracked)?;
@@ -61,7 +61,9 @@ impl Run {
         let add = move || {
             let added = Entry::new(&host, heading, &question, &reply)
                 .map(|entry| Entry { recorded_by, ..entry })
-                .and_then(|entry| tape.add(entry, &take, has_choice).map_err(|it| it.to_string()));
+                .and_then(|entry| {
+                    tape.add(entry, &attempt, has_choice).map_err(|it| it.to_string())
+                });
             // The caller gets the reply in any case, since it may have cost money.
             if let Err(why) = &added {
                 let tool = question.request.kind();

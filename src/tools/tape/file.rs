@@ -43,7 +43,7 @@ pub(in crate::tools) struct Tape {
 
 /// A run whose reply is to go on a tape.
 #[derive(Clone)]
-pub(in crate::tools) struct Take {
+pub(in crate::tools) struct Attempt {
     /// Its first question.
     pub(in crate::tools) call: ContentId,
     /// A [`Tape::next_number`].
@@ -190,12 +190,14 @@ impl Tape {
     }
 
     /// Removes what a run would have replaced, and keeps earlier runs off the tape.
-    pub(in crate::tools) fn clear_before(&self, take: &Take) -> Result<(), EvalError> {
-        let raise = |at: &mut u64| *at = take.began.max(*at);
-        raise(lock(&self.forgotten).entry(take.call).or_default());
+    pub(in crate::tools) fn clear_before(&self, attempt: &Attempt) -> Result<(), EvalError> {
+        let raise = |at: &mut u64| *at = attempt.began.max(*at);
+        raise(lock(&self.forgotten).entry(attempt.call).or_default());
         let is_replaced = |it: &Arc<Entry>| match lock(&self.runs).get(&it.id) {
-            Some(run) if run.end > take.began => it.key == take.call && run.start < take.began,
-            _ => take.replaced.contains(&it.id),
+            Some(run) if run.end > attempt.began => {
+                it.key == attempt.call && run.start < attempt.began
+            }
+            _ => attempt.replaced.contains(&it.id),
         };
         if !self.entries()?.iter().any(is_replaced) {
             return Ok(());
@@ -208,32 +210,32 @@ impl Tape {
     pub(in crate::tools) fn add(
         &self,
         entry: Entry,
-        take: &Take,
+        attempt: &Attempt,
         has_choice: bool,
     ) -> Result<(), EvalError> {
         self.change(|entries| {
             let mut runs = lock(&self.runs);
             let rival_run = |other: &Entry| {
-                let run = runs.get(&other.id).filter(|run| run.end > take.began)?;
+                let run = runs.get(&other.id).filter(|run| run.end > attempt.began)?;
                 let is_same_tool = !has_choice || other.recorded_by == entry.recorded_by;
                 let is_rival = is_same_tool && other.may_answer_like(&entry);
                 (is_rival || other.has_same_calls(&entry)).then_some(run)
             };
-            let forgotten_at = lock(&self.forgotten).get(&take.call).copied();
+            let forgotten_at = lock(&self.forgotten).get(&attempt.call).copied();
             let starts = entries.iter().filter_map(|it| rival_run(it)).map(|run| run.start);
-            if starts.chain(forgotten_at).any(|at| at > take.began) {
+            if starts.chain(forgotten_at).any(|at| at > attempt.began) {
                 return;
             }
             let is_replaced = |old: &Entry| {
                 // One with the same answer may serve a caller that has other tools.
                 let differs = || old.reply.answer() != entry.reply.answer();
                 old.id == entry.id
-                    || take.replaced.contains(&old.id)
+                    || attempt.replaced.contains(&old.id)
                     || rival_run(old).is_some()
-                    || (take.is_refresh && old.has_same_calls(&entry) && differs())
+                    || (attempt.is_refresh && old.has_same_calls(&entry) && differs())
             };
             entries.retain(|old| !is_replaced(old));
-            runs.insert(entry.id, take.began..self.next_number());
+            runs.insert(entry.id, attempt.began..self.next_number());
             entries.push(Arc::new(entry));
         })
     }

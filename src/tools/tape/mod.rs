@@ -8,4 +8,4 @@ mod file;
 pub(super) mod nearest;
 
 pub(super) use self::entry::{Entry, Heading};
-pub(super) use self::file::{Take, Tape};
+pub(super) use self::file::{Attempt, Tape};
