@@ -107,9 +107,18 @@ impl Redaction {
         parts.any(|part| name.contains(part))
     }
 
-    /// As [`Self::is_secret_name`], for a field or header. Cookies are secrets only there.
+    /// As [`Self::is_secret_name`], for a field or header. Cookies and names such as `X-Auth-Key`
+    /// are secrets only there.
     pub(crate) fn is_secret_field(&self, name: &str) -> bool {
-        self.is_secret_name(name) || is_cookie(name)
+        let lower = name.to_ascii_lowercase();
+        let is_key = lower.ends_with("subscription-key")
+            || (lower.starts_with("x-") && (lower.ends_with("-key") || lower.ends_with("-auth")));
+        self.is_secret_name(name) || is_cookie(name) || is_key
+    }
+
+    /// Whether a field beside one called `value` has the name of that value.
+    pub(crate) fn names_header(field: &str) -> bool {
+        ["name", "key", "header"].iter().any(|it| it.eq_ignore_ascii_case(field))
     }
 
     fn has_secret_prefix(&self, word: &str) -> bool {
@@ -136,7 +145,7 @@ impl Redaction {
     }
 
     /// The secret that a word announces, as in `token=..`, `"token":".."`, `--token ..`,
-    /// `["token",".."]` or `Bearer ..`.
+    /// `["token",".."]`, `"name":"token","value":".."` or `Bearer ..`.
     fn value_after(&self, text: &str, word: Range<usize>) -> Option<Range<usize>> {
         let (name, rest) = (&text[word.clone()], &text[word.end..]);
         let is_scheme = name == "Bearer";
@@ -151,7 +160,13 @@ impl Redaction {
             Some(value) => value,
             None if is_scheme || name.starts_with('-') => value.strip_prefix(',').unwrap_or(value),
             None if begins_pair => value.strip_prefix(',')?,
-            None => return None,
+            None => {
+                let (field, value) = value.strip_prefix(',')?.split_once(':')?;
+                if !field.trim_matches(quotes).eq_ignore_ascii_case("value") {
+                    return None;
+                }
+                value
+            }
         };
         let value = value.trim_start_matches(' ');
         // The values of these headers have spaces in them.

@@ -80,6 +80,8 @@ fn redaction_removes_what_looks_like_a_secret_and_nothing_else() {
             r#"[["x-api-key","a"],["Cookie","b=1; c"]]"#,
             r#"[["x-api-key","<secret>"],["Cookie","<secret>"]]"#,
         ),
+        (r#"{"name":"Cookie","value":"a b"}"#, r#"{"name":"Cookie","value":"<secret>"}"#),
+        ("Ocp-Apim-Subscription-Key: a", "Ocp-Apim-Subscription-Key: <secret>"),
         ("Cookie: a=1; b=2\n(a cookie, b)", "Cookie: <secret>\n(a cookie, b)"),
         ("my password is abc and", "my password is <secret> and"),
         (r"one\nghp_abcdefgh1", r"one\n<secret>"),
