@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::items::Emitted;
-use super::nested::{DefinitionsByName, UsedAnswers};
+use super::nested::{Chosen, DefinitionsByName, UsedAnswers};
 use super::question::CallStack;
 use super::variants::{Catalog, Running};
 use super::workspace::{self, Workspace};
@@ -46,6 +46,8 @@ pub(super) struct Tracked {
     has_direct_calls: bool,
     /// The definitions of the tools that it has asked, directly or not.
     pub(super) tools: DefinitionsByName,
+    /// On a tape, which of them it has asked.
+    pub(super) chosen: Chosen,
     pub(super) used: UsedAnswers,
     /// A tool that it has asked, and whose definition a lookup cannot know.
     pub(super) unknown_tool: Option<String>,
@@ -199,6 +201,12 @@ impl Call {
     #[cfg(feature = "cli")]
     pub(crate) fn note_unfinished_call(&self) {
         self.tracked().unfinished += 1;
+    }
+
+    /// Says that the function may not have used a nested answer. Only a replay gets its result.
+    #[cfg(feature = "cli")]
+    pub(crate) fn note_doubt(&self) {
+        self.tracked().used.is_uncheckable = true;
     }
 
     /// Says how long the function has run, and how much of that it has stood still.

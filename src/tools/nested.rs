@@ -46,6 +46,9 @@ pub(super) struct Definitions(pub(super) Arc<BTreeSet<Definition>>);
 
 pub(super) type DefinitionsByName = BTreeMap<String, Definitions>;
 
+/// The definitions that a run has asked, directly or not, each with its name.
+pub(super) type Chosen = BTreeSet<(String, Definition)>;
+
 /// The outer tool, as far as it decides which differences between definitions matter.
 pub(super) struct Outer<'a> {
     pub(super) workspace: &'a Workspace,
@@ -55,22 +58,25 @@ pub(super) struct Outer<'a> {
     pub(super) copy: Digest,
 }
 
+impl Definition {
+    /// The definition as the outer tool sees it, the same on all machines.
+    pub(super) fn seen_by(&self, outer: &Outer<'_>) -> Vec<u8> {
+        let dir = self.own_dir.as_deref().map(|dir| outer.workspace.relative(dir));
+        let dir = dir.map(|dir| dir.components().collect::<PathBuf>().into_os_string());
+        let dir = dir.map(std::ffi::OsString::into_encoded_bytes);
+        // A tape has no ages and producers, and is passed on to nested tools.
+        let on_node = (!outer.has_tape).then_some((self.max_age, &self.accept, self.has_tape));
+        // A session that records everything anew is replayed with other policies.
+        let always_runs = outer.reads_cache && !self.reads_cache;
+        let flags = (self.is_strict, self.records_without_dependencies, always_runs);
+        postcard::to_stdvec(&(self.id, dir, on_node, flags))
+            .expect("plain values encode into memory")
+    }
+}
+
 impl Definitions {
-    /// The definitions as the outer tool sees them, the same on all machines.
     fn distinct(&self, outer: &Outer<'_>) -> BTreeSet<Vec<u8>> {
-        let seen = |it: &Definition| {
-            let dir = it.own_dir.as_deref().map(|dir| outer.workspace.relative(dir));
-            let dir = dir.map(|dir| dir.components().collect::<PathBuf>().into_os_string());
-            let dir = dir.map(std::ffi::OsString::into_encoded_bytes);
-            // A tape has no ages and producers, and is passed on to nested tools.
-            let on_node = (!outer.has_tape).then_some((it.max_age, &it.accept, it.has_tape));
-            // A session that records everything anew is replayed with other policies.
-            let always_runs = outer.reads_cache && !it.reads_cache;
-            let flags = (it.is_strict, it.records_without_dependencies, always_runs);
-            postcard::to_stdvec(&(it.id, dir, on_node, flags))
-                .expect("plain values encode into memory")
-        };
-        self.0.iter().map(seen).collect()
+        self.0.iter().map(|it| it.seen_by(outer)).collect()
     }
 
     /// Whether it cannot be told which of them the outer tool asks.

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::Tool;
-use super::nested::{DefinitionsByName, has_unchecked_calls};
+use super::nested::{Chosen, DefinitionsByName, has_unchecked_calls};
 use super::workspace::Workspace;
 use crate::error::{EvalError, LimitHit};
 use crate::eval::Origin;
@@ -49,6 +49,8 @@ pub(super) struct Question {
     pub(super) fingerprints: Arc<Fingerprints>,
     /// What the fingerprints of nested tools among them were made from.
     pub(super) tools: Arc<DefinitionsByName>,
+    /// For an entry of a tape, which of those its run has asked.
+    pub(super) chosen: Chosen,
     /// The earlier questions of the chain, each with the digest of the list that led on from it.
     pub(super) lists: Vec<(ContentId, Digest)>,
 }
@@ -66,8 +68,8 @@ impl Question {
         let id = request.id()?;
         // Naming the enclosing question lets the node detect deadlocks between callers.
         request.options.parent = tool.callers.check(id, &tool.class, &tool.workspace)?;
-        let (fingerprints, tools, lists) = Default::default();
-        Ok(Self { id, first: id, request, fingerprints, tools, lists })
+        let (fingerprints, tools, chosen, lists) = Default::default();
+        Ok(Self { id, first: id, request, fingerprints, tools, chosen, lists })
     }
 
     /// The entry of a record's trace that identifies the call: the id of the first question. After

@@ -55,7 +55,10 @@ impl Project {
 #[tokio::test]
 async fn another_node_replays_and_leaves_the_tape_alone() {
     let project = Project::new();
-    let prompt = |text| json!({ "messages": [{ "text": text }], "api_key": "hunter2hunter2" });
+    let prompt = |text| {
+        let headers = json!([["X-Auth-Key", "hunter2"], { "name": "Cookie", "value": "hunter2" }]);
+        json!({ "messages": [{ "text": text }], "api_key": "hunter2hunter2", "headers": headers })
+    };
     let (hello, model) = (prompt("hello"), project.model(Policy::Normal));
     let (one, other) = tokio::join!(model.call(&hello), model.call(&hello));
     assert_eq!((one.expect("a value").value, other.expect("a value").value), (1, 1));
@@ -65,10 +68,12 @@ async fn another_node_replays_and_leaves_the_tape_alone() {
     let with_crlf = project.text().replace('\n', "\r\n");
     fs::write(project.tape(), &with_crlf).expect("written");
     let model = project.model(Policy::Replay);
-    let events = model.sample(1).stream::<String>(&hello).filter_map(async |event| match event {
-        Event::Chunk(item) => Some(item),
-        Event::End(end) => Some(end.expect("a hit").value.to_string()),
-        _ => None,
+    let events = model.sample(1).stream::<String>(&hello).filter_map(|event| {
+        std::future::ready(match event {
+            Event::Chunk(item) => Some(item),
+            Event::End(end) => Some(end.expect("a hit").value.to_string()),
+            _ => None,
+        })
     });
     assert_eq!(events.collect::<Vec<_>>().await, ["a", "b", "2"]);
     let miss = model.call(&prompt("bye")).await.expect_err("a miss").to_string();

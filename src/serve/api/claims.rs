@@ -83,6 +83,7 @@ pub(super) enum Read {
     Env { name: String, value: Option<String> },
     Volatile,
     Timeout,
+    Doubt,
 }
 
 #[derive(Deserialize)]
@@ -115,6 +116,10 @@ impl Claim {
             }
             Read::Timeout => {
                 call.note_unfinished_call();
+                Ok(Json::Null)
+            }
+            Read::Doubt => {
+                call.note_doubt();
                 Ok(Json::Null)
             }
             Read::Volatile => {

@@ -166,6 +166,14 @@ impl Call {
         }
 
         let name = tool.checked_identity()?.name();
+        self.tracked().chosen.extend(question.chosen.iter().cloned());
+        if let Some(variant) = variant
+            && definitions.is_some()
+            && self.host.tape_path().is_some()
+        {
+            let own = variant.definition(false).await?;
+            self.tracked().chosen.insert((name.to_owned(), own));
+        }
         let mut tracked = self.tracked();
         let (max_age, accept) = (tool.host.age_limit(), tool.own_accept());
         let lists = if tool.class == Class::Observed { question.lists.clone() } else { Vec::new() };

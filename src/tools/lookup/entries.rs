@@ -22,8 +22,8 @@ use crate::memo::fingerprint::of_variable;
 use crate::record::RootKind;
 use crate::tools::call::command;
 use crate::tools::miss::label;
-use crate::tools::nested::{DefinitionsByName, Outer, has_unchecked_calls, is_answer};
-use crate::tools::tape::{Entry, nearest};
+use crate::tools::nested::{Chosen, DefinitionsByName, Outer, has_unchecked_calls, is_answer};
+use crate::tools::tape::{Entry, Replaced, nearest};
 use crate::tools::{Nearest, Tool};
 
 /// The value of an API key that is missing for a replay. The SDKs refuse to start without one.
@@ -45,6 +45,11 @@ impl Match {
         let has_choice = self.tools.values().any(|definitions| definitions.is_ambiguous(outer));
         has_choice && self.entry.recorded_by != Some(outer.copy)
     }
+
+    /// The tools that it has asked, if they all still exist.
+    pub(super) fn chosen(&self, outer: &Outer<'_>) -> Option<Chosen> {
+        self.entry.choice.among(&self.tools, outer)
+    }
 }
 
 /// What a tape has for a call.
@@ -61,7 +66,36 @@ pub(super) struct Found {
 
 impl Found {
     pub(super) fn ids(&self) -> Vec<ContentId> {
-        self.matches.iter().chain(&self.outdated).map(|it| it.entry.id).collect()
+        let all = self.matches.iter().chain(&self.outdated).chain(&self.redefined);
+        all.map(|it| it.entry.id).collect()
+    }
+
+    /// The entries whose place a new run may take.
+    pub(super) fn replaced(
+        &self,
+        outer: &Outer<'_>,
+        is_refresh: bool,
+    ) -> BTreeMap<ContentId, Replaced> {
+        let by_copy = |it: &Match| {
+            let is_own = !it.is_of_other_copy(outer);
+            (it.entry.id, if is_own { Replaced::Always } else { Replaced::IfSameTools })
+        };
+        let mut replaced: BTreeMap<_, _> = self.matches.iter().map(by_copy).collect();
+        if is_refresh {
+            replaced.extend(self.outdated.iter().map(by_copy));
+            let possible = self.redefined.iter().filter(|it| it.chosen(outer).is_some());
+            replaced.extend(possible.map(|it| (it.entry.id, Replaced::IfAnswerDiffers)));
+        }
+        replaced
+    }
+
+    /// Whether the caller may be a copy of the tool for which this entry has the wrong answer.
+    pub(super) fn has_dissent(&self, entry: &Entry, outer: &Outer<'_>) -> bool {
+        let differs = |it: &&Match| it.entry.reply.answer() != entry.reply.answer();
+        // What an outdated one would answer now is unknown.
+        let mut unfit = self.redefined.iter().filter(differs).chain(&self.outdated);
+        self.matches.iter().any(|it| differs(&it))
+            || unfit.any(|it| it.entry.has_other_tools(entry) && it.chosen(outer).is_some())
     }
 }
 
@@ -113,11 +147,12 @@ impl<'a> Search<'a> {
                 found.matches.push(matched);
                 continue;
             }
-            if self.is_replay && lacks_only_keys(&changed) {
+            let is_excused = |it: &Dependency| self.is_replay && is_missing_key(it, now.get(it));
+            if changed.iter().all(|it| is_excused(it)) {
                 without_keys.push(matched);
-            } else if changed.iter().all(|it| is_answer(it)) {
+            } else if changed.iter().all(|it| is_answer(it) || is_excused(it)) {
                 found.outdated.push(matched);
-            } else if changed.iter().all(|it| it.tool().is_some()) {
+            } else if changed.iter().all(|it| it.tool().is_some() || is_excused(it)) {
                 found.redefined.push(matched);
             }
             if found.nearest.as_ref().is_none_or(|nearest| changed.len() < nearest.differs.len()) {

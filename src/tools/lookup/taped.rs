@@ -14,7 +14,7 @@ use crate::tools::encoding::Encoded;
 use crate::tools::nested::{Outer, has_unchecked_calls};
 use crate::tools::question::Answered;
 use crate::tools::run::Run;
-use crate::tools::tape::{Attempt, Entry, Heading, Tape, nearest};
+use crate::tools::tape::{Entry, Heading, Tape, nearest};
 use crate::tools::variants::outer;
 use crate::tools::{Miss, Nearest, NoAnswer, Tool};
 
@@ -110,14 +110,18 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Ok(Found::default())
             }
         };
+        let mut attempt = tape.begin(asked.first.id, !reads);
         let (mut found, mut turn) = (find().await?, None);
         if reads && records && self.hit_among(&found, &asked)?.is_none() {
             turn = tape.turn(asked.first.id, self.callers.first_questions()).await;
+            attempt = tape.begin(asked.first.id, false);
             // The caller whose turn it was may have recorded the answer.
             found = find().await?;
         }
-        if reads && let Some(Match { entry, tools }) = self.hit_among(&found, &asked)? {
-            let question = asked.first.extended(entry.inputs.clone())?.with_tools(tools.clone());
+        if reads && let Some(hit @ Match { entry, tools }) = self.hit_among(&found, &asked)? {
+            let mut question =
+                asked.first.extended(entry.inputs.clone())?.with_tools(tools.clone());
+            question.chosen = hit.chosen(&self.as_outer()?).unwrap_or_default();
             return Ok((entry.reply.clone(), Origin::Disk, Some(question)));
         }
         if !plan.runs {
@@ -137,16 +141,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
         let run = Run::new(self, asked.first.clone(), &asked.arguments, None);
         let (reply, question) = if records {
-            let outer = self.as_outer()?;
-            // Those of other copies stay, so that a replay sees whether the copies disagree.
-            found.matches.retain(|it| !it.is_of_other_copy(&outer));
-            found.outdated.retain(|it| !reads && !it.is_of_other_copy(&outer));
-            let attempt = Attempt {
-                call: asked.first.id,
-                began: tape.next_number(),
-                replaced: found.ids(),
-                is_refresh: !reads,
-            };
+            attempt.earlier = found.replaced(&self.as_outer()?, attempt.is_refresh);
             run.on_tape(tape, self.heading(&asked)?, attempt, turn).await?
         } else {
             run.alone(false).await?
@@ -169,9 +164,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             return Ok((is_checked || !asked.may_run).then_some(first));
         }
         // If copies with a choice have disagreed, it cannot be told which of them this one is.
-        let answer = |it: &Match| it.entry.reply.answer();
-        let do_agree = of_others.windows(2).all(|it| answer(it[0]) == answer(it[1]));
-        Ok(of_others.first().copied().filter(|_| do_agree && !asked.may_run))
+        let first = of_others.first().copied();
+        Ok(first.filter(|it| !asked.may_run && !found.has_dissent(&it.entry, &outer)))
     }
 
     fn as_outer(&self) -> Result<Outer<'_>, EvalError> {
@@ -185,9 +179,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
     ) -> Result<bool, EvalError> {
         tape.forget_runs(asked.first.id);
-        let found = self.find_on(&tape, asked, false).await?;
-        let mut ids = found.ids();
-        ids.extend(found.redefined.iter().map(|it| it.entry.id));
+        let ids = self.find_on(&tape, asked, false).await?.ids();
         if ids.is_empty() {
             return Ok(false);
         }

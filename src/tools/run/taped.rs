@@ -8,7 +8,7 @@ use super::{Returned, Run, warn_of_older_answer};
 use crate::client::policy::NotTaped;
 use crate::client::warn_user;
 use crate::error::EvalError;
-use crate::tools::tape::{Attempt, Entry, Heading, Tape};
+use crate::tools::tape::{Attempt, Choice, Entry, Heading, Tape};
 use crate::tools::variants::outer;
 
 impl Run {
@@ -51,26 +51,31 @@ impl Run {
                 return Ok((reply, None));
             }
         };
-        let question = self.question.extended(inputs)?.with_tools(tracked.tools);
+        let mut question = self.question.extended(inputs)?.with_tools(tracked.tools);
+        question.chosen = tracked.chosen;
         let host = self.host.clone();
         let as_outer = |identity| outer(&self.host, &self.workspace, &self.catalog, identity);
         let outer = self.identity.as_ref().map(as_outer).transpose()?;
         let recorded_by = outer.as_ref().map(|it| it.copy);
+        let choice = outer.as_ref().map(|it| Choice::new(&question.chosen, it)).unwrap_or_default();
         let has_choice =
             outer.is_some_and(|outer| question.tools.values().any(|it| it.is_ambiguous(&outer)));
         let add = move || {
-            let added = Entry::new(&host, heading, &question, &reply)
+            let added = Entry::new(&host, heading, &question, choice, &reply)
                 .map(|entry| Entry { recorded_by, ..entry })
                 .and_then(|entry| {
                     tape.add(entry, &attempt, has_choice).map_err(|it| it.to_string())
                 });
+            let not_taped = match added {
+                Ok(true) => return (reply, Some(question)),
+                Ok(false) => NotTaped::because("its answer was withdrawn while it ran"),
+                Err(why) => NotTaped { why, is_failure: true },
+            };
+            let tool = question.request.kind();
+            warn_user(&format!("a call of `{tool}` is not on the tape: {}", not_taped.why));
+            host.report_not_taped(not_taped);
             // The caller gets the reply in any case, since it may have cost money.
-            if let Err(why) = &added {
-                let tool = question.request.kind();
-                warn_user(&format!("a call of `{tool}` is not on the tape: {why}"));
-                host.report_not_taped(NotTaped { why: why.clone(), is_failure: true });
-            }
-            (reply, added.ok().map(|()| question))
+            (reply, None)
         };
         self.host.blocking(add).await
     }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use crate::client::Host;
+use super::Choice;
+use crate::client::{Host, Redaction};
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::node::redaction::Joined;
@@ -55,12 +56,9 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
         Json::Array(items) => {
             // A header is often a pair of its name and its value.
             let header = match &items[..] {
-                [Json::String(name), _] if !name.contains(char::is_whitespace) => {
-                    Some(name.clone())
-                }
+                [name, _] => secret_header(host, name),
                 _ => None,
             };
-            let header = header.filter(|name| host.redaction_rules().is_secret_field(name));
             let item = |(at, item)| {
                 let field = header.as_deref().filter(|_| at == 1).unwrap_or(field);
                 redacted(host, field, item, levels - 1)
@@ -68,13 +66,23 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
             items.into_iter().enumerate().map(item).collect()
         }
         Json::Object(object) => {
+            // Or an object with them.
+            let header = object.iter().find(|(name, _)| Redaction::names_header(name));
+            let header = header.and_then(|(_, name)| secret_header(host, name));
             let entry = |(name, value): (String, Json)| {
-                (host.redact(&name), redacted(host, &name, value, levels - 1))
+                let field = header.as_ref().filter(|_| name.eq_ignore_ascii_case("value"));
+                (host.redact(&name), redacted(host, field.unwrap_or(&name), value, levels - 1))
             };
             object.into_iter().map(entry).collect()
         }
         plain => plain,
     }
+}
+
+/// The text of a value, if that is the name of a header with a secret.
+fn secret_header(host: &Host, name: &Json) -> Option<String> {
+    let name = Redaction::text_of(name).filter(|name| !name.contains(char::is_whitespace))?;
+    host.redaction_rules().is_secret_field(&name).then_some(name)
 }
 
 /// Names the secret in a result, also if it is split over the items of a stream.
@@ -106,6 +114,8 @@ struct Line {
     /// The kind, name and fingerprint of all that the tool read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     inputs: Vec<(RootKind, String, String)>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    asked: Choice,
     /// The id of the first question.
     key: String,
     /// The id of the full question, if that is another one.
@@ -124,6 +134,7 @@ pub(in crate::tools) struct Entry {
     pub(in crate::tools) key: ContentId,
     pub(in crate::tools) id: ContentId,
     pub(in crate::tools) inputs: Fingerprints,
+    pub(in crate::tools) choice: Choice,
     pub(in crate::tools) reply: Reply,
     /// The copy of the tool that has recorded it, if this process has. It is not in the file.
     pub(in crate::tools) recorded_by: Option<Digest>,
@@ -134,6 +145,13 @@ impl Entry {
     pub(super) fn may_answer_like(&self, other: &Self) -> bool {
         let mut inputs = self.inputs.iter().filter(|(input, _)| !is_answer(input));
         self.key == other.key
+            && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
+    }
+
+    /// Whether they have asked different tools, and no input or nested answer explains that.
+    pub(in crate::tools) fn has_other_tools(&self, other: &Self) -> bool {
+        let mut inputs = self.inputs.iter().filter(|(input, _)| input.tool().is_none());
+        self.choice.differs_from(&other.choice)
             && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
     }
 
@@ -151,6 +169,7 @@ impl Entry {
         host: &Host,
         heading: Heading,
         question: &Question,
+        choice: Choice,
         reply: &Reply,
     ) -> Result<Self, String> {
         let value = reply.stdout.as_ref().and_then(Payload::bytes).cloned().unwrap_or_default();
@@ -166,6 +185,7 @@ impl Entry {
             value: to_exact(&value),
             items: items.iter().map(to_exact).collect(),
             inputs: inputs.map(|(it, hash)| (it.kind, it.name.clone(), hash.to_string())).collect(),
+            asked: choice,
             key: question.first.to_string(),
             id: (question.id != question.first).then(|| question.id.to_string()),
         };
@@ -193,6 +213,7 @@ impl Entry {
             key: id(&line.key)?,
             id: id(line.id.as_ref().unwrap_or(&line.key))?,
             inputs: line.inputs.into_iter().map(input).collect::<Result<_, _>>()?,
+            choice: line.asked,
             reply,
             recorded_by: None,
         })

@@ -35,6 +35,8 @@ pub(in crate::tools) struct Tape {
     waits: Mutex<Vec<Weak<Wait>>>,
     /// Orders the starts and ends of runs, and the calls of `forget`.
     count: AtomicU64,
+    /// Shared by the attempts under way. The next two maps matter only to those.
+    open: Mutex<Arc<()>>,
     /// When each call was last forgotten.
     forgotten: Mutex<BTreeMap<ContentId, u64>>,
     /// When the runs of the entries that this process has added began and ended.
@@ -45,12 +47,40 @@ pub(in crate::tools) struct Tape {
 #[derive(Clone)]
 pub(in crate::tools) struct Attempt {
     /// Its first question.
-    pub(in crate::tools) call: ContentId,
-    /// A [`Tape::next_number`].
-    pub(in crate::tools) began: u64,
-    /// The entries whose place it takes, as found before the run.
-    pub(in crate::tools) replaced: Vec<ContentId>,
+    call: ContentId,
+    began: u64,
+    /// The entries that may answer the same call, as found before the run.
+    pub(in crate::tools) earlier: BTreeMap<ContentId, Replaced>,
     pub(in crate::tools) is_refresh: bool,
+    _open: Arc<()>,
+}
+
+/// When a new entry takes the place of an earlier one. Those of other copies of its tool stay, so
+/// that a replay sees whether the copies disagree.
+#[derive(Clone, Copy)]
+pub(in crate::tools) enum Replaced {
+    Always,
+    /// It may be of another copy.
+    IfSameTools,
+    /// It was recorded while other tools existed, and may still serve a caller that has those.
+    IfAnswerDiffers,
+}
+
+impl Attempt {
+    fn replaces(&self, old: &Entry, new: &Entry) -> bool {
+        let has_same_tools = || !old.choice.differs_from(&new.choice);
+        let differs = || old.reply.answer() != new.reply.answer();
+        if !self.is_refresh && !differs() {
+            // The entries of outer tools may name it.
+            return old.id == new.id;
+        }
+        let is_earlier = self.earlier.get(&old.id).is_some_and(|replaced| match replaced {
+            Replaced::Always => true,
+            Replaced::IfSameTools => has_same_tools() && !old.choice.has_namesakes(),
+            Replaced::IfAnswerDiffers => has_same_tools() && differs(),
+        });
+        is_earlier || old.id == new.id || (self.is_refresh && old.has_same_calls(new) && differs())
+    }
 }
 
 /// A nested call that waits for its turn, and so holds up its callers.
@@ -179,8 +209,18 @@ impl Tape {
         entries.collect()
     }
 
-    /// The number of a run that begins now.
-    pub(in crate::tools) fn next_number(&self) -> u64 {
+    /// Begins an attempt, before the search for the entries that it replaces.
+    pub(in crate::tools) fn begin(&self, call: ContentId, is_refresh: bool) -> Attempt {
+        let open = lock(&self.open);
+        if Arc::strong_count(&open) == 1 {
+            lock(&self.forgotten).clear();
+            lock(&self.runs).clear();
+        }
+        let began = self.next_number();
+        Attempt { call, began, earlier: BTreeMap::new(), is_refresh, _open: Arc::clone(&open) }
+    }
+
+    fn next_number(&self) -> u64 {
         self.count.fetch_add(1, Ordering::SeqCst)
     }
 
@@ -189,7 +229,7 @@ impl Tape {
         lock(&self.forgotten).insert(call, self.next_number());
     }
 
-    /// Removes what a run would have replaced, and keeps earlier runs off the tape.
+    /// Removes all that a run might have replaced, and keeps earlier runs off the tape.
     pub(in crate::tools) fn clear_before(&self, attempt: &Attempt) -> Result<(), EvalError> {
         let raise = |at: &mut u64| *at = attempt.began.max(*at);
         raise(lock(&self.forgotten).entry(attempt.call).or_default());
@@ -197,7 +237,7 @@ impl Tape {
             Some(run) if run.end > attempt.began => {
                 it.key == attempt.call && run.start < attempt.began
             }
-            _ => attempt.replaced.contains(&it.id),
+            _ => attempt.earlier.contains_key(&it.id),
         };
         if !self.entries()?.iter().any(is_replaced) {
             return Ok(());
@@ -207,43 +247,39 @@ impl Tape {
 
     /// Adds an entry. Of overlapping runs, the one that has begun later stays. With `has_choice`,
     /// other copies of the tool may have asked other inner tools, so their entries stay too.
+    /// Returns `false` if the call was forgotten during the run.
     pub(in crate::tools) fn add(
         &self,
         entry: Entry,
         attempt: &Attempt,
         has_choice: bool,
-    ) -> Result<(), EvalError> {
+    ) -> Result<bool, EvalError> {
         self.change(|entries| {
             let mut runs = lock(&self.runs);
             let rival_run = |other: &Entry| {
                 let run = runs.get(&other.id).filter(|run| run.end > attempt.began)?;
-                let is_same_tool = !has_choice || other.recorded_by == entry.recorded_by;
+                let is_same_tool = !has_choice
+                    || other.recorded_by == entry.recorded_by
+                    || (other.choice == entry.choice && !entry.choice.has_namesakes());
                 let is_rival = is_same_tool && other.may_answer_like(&entry);
                 (is_rival || other.has_same_calls(&entry)).then_some(run)
             };
-            let forgotten_at = lock(&self.forgotten).get(&attempt.call).copied();
-            let starts = entries.iter().filter_map(|it| rival_run(it)).map(|run| run.start);
-            if starts.chain(forgotten_at).any(|at| at > attempt.began) {
-                return;
+            if lock(&self.forgotten).get(&attempt.call).is_some_and(|at| *at > attempt.began) {
+                return false;
             }
-            let is_replaced = |old: &Entry| {
-                // One with the same answer may serve a caller that has other tools.
-                let differs = || old.reply.answer() != entry.reply.answer();
-                old.id == entry.id
-                    || attempt.replaced.contains(&old.id)
-                    || rival_run(old).is_some()
-                    || (attempt.is_refresh && old.has_same_calls(&entry) && differs())
-            };
-            entries.retain(|old| !is_replaced(old));
-            runs.insert(entry.id, attempt.began..self.next_number());
-            entries.push(Arc::new(entry));
+            if entries.iter().filter_map(|it| rival_run(it)).all(|run| run.start < attempt.began) {
+                entries.retain(|old| !attempt.replaces(old, &entry) && rival_run(old).is_none());
+                runs.insert(entry.id, attempt.began..self.next_number());
+                entries.push(Arc::new(entry));
+            }
+            true
         })
     }
 
-    pub(in crate::tools) fn change(
+    pub(in crate::tools) fn change<T>(
         &self,
-        change: impl FnOnce(&mut Vec<Arc<Entry>>),
-    ) -> Result<(), EvalError> {
+        change: impl FnOnce(&mut Vec<Arc<Entry>>) -> T,
+    ) -> Result<T, EvalError> {
         let unwritable = |error| self.error("cannot be written", error);
         // A symbolic link stays one.
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
@@ -252,7 +288,7 @@ impl Tape {
         // The file is replaced, so the lock is on its directory. Not every system allows that.
         let _lock = File::open(directory).and_then(|opened| opened.lock().map(|()| opened));
         let mut entries = self.entries()?.to_vec();
-        change(&mut entries);
+        let changed = change(&mut entries);
         entries.sort_by(|one, other| one.text.cmp(&other.text));
         let mut text = header() + "\n";
         text.extend(entries.iter().flat_map(|entry| [&entry.text, "\n"]));
@@ -266,7 +302,7 @@ impl Tape {
             return Err(unwritable(error));
         }
         *read = Some((crate::memo::fingerprint::of_bytes(Ok(text.as_bytes())), entries.into()));
-        Ok(())
+        Ok(changed)
     }
 
     fn error(&self, what: &str, why: impl std::fmt::Display) -> EvalError {

@@ -3,9 +3,11 @@
 //! A tape has one [`Entry`] for each answer. `file` reads and writes tapes, and `nearest` explains
 //! a miss. The lookup is in `lookup/taped.rs`.
 
+mod choice;
 mod entry;
 mod file;
 pub(super) mod nearest;
 
+pub(super) use self::choice::Choice;
 pub(super) use self::entry::{Entry, Heading};
-pub(super) use self::file::{Attempt, Tape};
+pub(super) use self::file::{Attempt, Replaced, Tape};

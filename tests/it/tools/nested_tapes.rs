@@ -172,3 +172,53 @@ async fn a_session_that_records_anew_keeps_its_runs_with_other_models() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_copy_whose_entry_no_longer_fits_does_not_get_that_of_another() {
+    for is_forgotten in [false, true] {
+        let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+        let inner = |size| model(&node, 1, size).tape(top.path().join("tape"));
+        let taped =
+            |size| named(&node, "top", outer(&node, inner(size))).tape(top.path().join("tape"));
+        // Otherwise the first entry is recorded while only one model exists.
+        let _early = is_forgotten.then(|| inner("large"));
+        let small = taped("small");
+        value(&small).await;
+        let large = taped("large");
+        value(&large).await;
+        if is_forgotten {
+            assert!(inner("small").forget(&"file".to_owned()).await.unwrap());
+        }
+        assert!(miss(&small).await.contains("which of several tools with one name"));
+    }
+}
+
+#[tokio::test]
+async fn a_refresh_reaches_an_entry_that_was_recorded_while_a_sample_existed() {
+    for is_recorded in [true, false] {
+        let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+        let inner = model(&node, 1, "small");
+        let middle = outer(&node, inner.clone());
+        let saying = |says: &'static str| -> Text {
+            let middle = middle.clone();
+            let function = move |call: Call, text: String| {
+                let middle = middle.clone();
+                async move {
+                    call.ask(&middle, &text).await?;
+                    if says == "new" && !is_recorded {
+                        let _ = call.now();
+                    }
+                    Ok(says.to_owned())
+                }
+            };
+            let tool = node.tool("top", 1, function).observed().identity("top").key(&());
+            tool.tape(top.path().join("tape"))
+        };
+        let sample = inner.sample(1);
+        value(&saying("old")).await;
+        drop(sample);
+        value(&saying("new").with(Policy::WriteOnly)).await;
+        let _sample = inner.sample(1);
+        assert!(saying("").lookup(&"file".to_owned()).await.is_err());
+    }
+}
