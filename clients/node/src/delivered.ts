@@ -7,30 +7,42 @@
 import { isDeepStrictEqual } from "node:util";
 
 import { EvalmeshError } from "./errors.js";
+import { decode } from "./values.js";
 
 export class Delivered {
   items: unknown[] = [];
-  /** Those that must come again, the next one last. */
+  /** If set, items collect here until the node has confirmed them. */
+  held?: unknown[];
+  /** Those that must come again. */
   #due: unknown[] = [];
 
   constructor(private readonly tool: string) {}
 
   rewind(): void {
-    this.#due = [...this.items].reverse();
+    this.#due = [...this.items];
+    this.held?.splice(0);
+  }
+
+  /** Adds an item that the node has yet to send. */
+  anticipate(item: unknown): void {
+    this.items.push(item);
+    this.#due.push(item);
   }
 
   /** Whether the caller has this item already. Throws if it has got another in its place. */
   isRepeated(item: () => unknown): boolean {
     if (this.#due.length === 0) return false;
-    if (!isDeepStrictEqual(this.#due.pop(), item())) throw this.#mismatch();
+    if (!isDeepStrictEqual(decode(this.#due.shift()), decode(item()))) throw this.#mismatch();
     return true;
   }
 
-  /** Follows an event of the node. Returns whether it is an item that the caller has already. */
+  /** Follows an event of the node. Returns whether it is an item that is not to be passed on. */
   skips(name: string, data: unknown): boolean {
     if (["env", "restart", "claim"].includes(name)) this.rewind();
     if (name === "end") this.end();
-    return name === "item" && this.isRepeated(() => data);
+    if (name !== "item") return false;
+    this.held?.push(data);
+    return this.held !== undefined || this.isRepeated(() => data);
   }
 
   end(): void {

@@ -11,6 +11,7 @@ import { NOTICE_MILLIS, noteAbandoned, takeAbandoned } from "./abandoned.js";
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
 import { type Answer, type Definition, type Options, tapeOf } from "./definition.js";
 import { Delivered } from "./delivered.js";
+import { type End, answerOf } from "./end.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
 import { Unresponsive } from "./liveness.js";
 import { callHeader, secrets } from "./models.js";
@@ -36,16 +37,7 @@ import { decode, encodeResult } from "./values.js";
 import { type Run, current, spoilOtherCopies } from "./variants.js";
 
 /** An item of a cached stream. */
-type Found = { item: unknown } | undefined;
-
-interface End {
-  value?: unknown;
-  failure?: unknown;
-  origin: string;
-  id: string | null;
-  not_taped?: string;
-  digest?: string;
-}
+export type Found = { item: unknown } | undefined;
 
 /** How long a caller that only waits leaves the next node to the one whose function runs. */
 const HEAD_START_MILLIS = 1000;
@@ -148,6 +140,15 @@ export class Exchange {
     return this.#claim !== undefined;
   }
 
+  get hasInputs(): boolean {
+    return this.hasChildren || this.#reads.length > 0;
+  }
+
+  /** The JSON of the items so far, while they may still become the answer for other callers. */
+  get sharedItems(): readonly string[] | undefined {
+    return this.#claim && !this.#isVolatile ? this.#items : undefined;
+  }
+
   isWithin(run: Run): boolean {
     return this === run || (this.#parent?.isWithin(run) ?? false);
   }
@@ -247,7 +248,7 @@ export class Exchange {
       warnOnce(`evalmesh has no node, so tools run without a cache: ${messageOf(error)}`);
       return undefined;
     }
-    if (event.name === "end") this.answer = this.#answerOf(event.data as End);
+    if (event.name === "end") this.answer = answerOf(this.#tool.name, event.data as End);
     if (event.name !== "item") return undefined;
     this.delivered.items.push(event.data);
     return { item: decode(event.data) };
@@ -355,7 +356,7 @@ export class Exchange {
       if (end?.origin === "computed" && !this.#isLost) {
         this.answer.id = end.id;
       } else if (end && !isStream) {
-        this.answer = this.#answerOf(end);
+        this.answer = answerOf(name, end);
       }
     } catch (error) {
       this.#giveUp(error);
@@ -504,13 +505,8 @@ export class Exchange {
     }
   }
 
-  #answerOf({ value, failure, origin, id }: End): Answer<unknown> {
-    if (failure === undefined) return { value: decode(value), origin, id };
-    const message = `\`${this.#tool.name}\` has a cached error: ${JSON.stringify(failure)}`;
-    throw new EvalmeshError("failure", message);
-  }
-
   #read(read: Read): Promise<Outcome> {
+    if (read.kind === "volatile") this.#isVolatile = true;
     // Nobody waits for the other kinds.
     const count = read.path === undefined ? 0 : 1;
     this.#openReads += count;
@@ -537,8 +533,11 @@ export class Exchange {
   /** Keeps a result from being cached that may have been made without a call or a read. */
   #checkTiming(): void {
     const hasDropped = this.#openChildren.size > 0 || this.#openReads > 0;
-    if (!this.#stopWatching || !(hasDropped || this.timing.mayHaveTimedOut(this.isTaped))) return;
-    if (!hasDropped && !this.#isVolatile) warnOfTimer(this.#tool.name);
+    if (!this.#stopWatching || !(hasDropped || this.timing.mayHaveTimedOut)) return;
+    // A tool that only sleeps is cached by its next run, which has hits. A tape may have no next.
+    const isForReplay = this.isTaped && !hasDropped && !this.timing.hasTimedOut;
+    if (!hasDropped && !this.#isVolatile) warnOfTimer(this.#tool.name, isForReplay);
+    if (isForReplay) return void this.#read({ kind: "doubt" });
     this.#isVolatile = true;
     void this.#read({ kind: "timeout" });
   }

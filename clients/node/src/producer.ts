@@ -6,17 +6,22 @@
  * generator makes no step that none of its consumers has asked for.
  */
 
+import { setTimeout } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
+
 import type { Definition } from "./definition.js";
 import { warnOnce } from "./errors.js";
-import type { Exchange } from "./exchange.js";
+import type { Exchange, Found } from "./exchange.js";
 import { now } from "./pauses.js";
 import { unwatched } from "./timeouts.js";
-import { encodeResult } from "./values.js";
+import { decode, encodeResult } from "./values.js";
 
 export type AnyGenerator<I = unknown, R = unknown> = AsyncGenerator<I, R> | Generator<I, R>;
 type Step = IteratorResult<unknown, unknown>;
 
 export const TAKES_NO_VALUE = "a cached or shared stream takes no value; make its tool `volatile`";
+/** How often a call that waits for an item looks at the run of its stream in this process. */
+export const ASK_MILLIS = 100;
 /** A consumer that keeps an item for so long is taken to wait for the second call. */
 const STALLED_MILLIS = 5000;
 /** The same if that call has items of an observation, and so fails without this run. */
@@ -67,6 +72,41 @@ export class Producer {
     return this.#step(() => this.#generator.throw(error));
   }
 
+  /** Whether a call that begins now may get some items that it can neither go on from nor undo. */
+  get mayStrandCalls(): boolean {
+    return this.tool.isObserved && this.#exchange.hasInputs;
+  }
+
+  /** Whether a call that has just got its first item has got it from this run. */
+  hasGiven(waiting: Exchange): boolean {
+    const { isObserved, options } = this.tool;
+    // With other terms, the call may have hit an answer that this run is to replace.
+    const hasSameTerms = options.maxAge === undefined && waiting.accept === this.#exchange.accept;
+    const first = this.#exchange.sharedItems?.[0];
+    if (!isObserved || !hasSameTerms || first === undefined) return false;
+    return isDeepStrictEqual([decode(JSON.parse(first))], waiting.delivered.items.map(decode));
+  }
+
+  /**
+   * The next item for such a call, or nothing if the node must give the rest. Once this run has an
+   * input, the node keeps the items until the end, which the consumer may never ask for. But that
+   * call has the same directory and variables, and has begun before any input was read.
+   */
+  async itemFor({ delivered }: Exchange): Promise<Found> {
+    const since = now();
+    for (let items; (items = this.#exchange.sharedItems) && !this.#isOver;) {
+      const json = items[delivered.items.length];
+      if (json !== undefined) {
+        delivered.anticipate(JSON.parse(json));
+        return { item: decode(JSON.parse(json)) };
+      }
+      if (this.#openSteps > 0) await this.#last;
+      else if (this.#mayStepAhead || this.#idleMillis(since) > STALLED_MILLIS) this.#stepAhead();
+      else await setTimeout(ASK_MILLIS);
+    }
+    return undefined;
+  }
+
   /** Another call of this process has been waiting for its next item since that time. */
   serve(waiting: Exchange, since: number): void {
     if (this.#isOver || this.#openSteps > 0) return;
@@ -74,8 +114,8 @@ export class Producer {
     const count = waiting.delivered.items.length;
     const patience = isObserved && count > 0 ? LONG_STALLED_MILLIS : STALLED_MILLIS;
     if (this.#mayStepAhead && count === this.#itemCount) {
-      this.#ahead.push(this.#step(() => this.#generator.next()));
-    } else if (now() - Math.max(since, this.#pausedAt) > patience) {
+      this.#stepAhead();
+    } else if (this.#idleMillis(since) > patience) {
       this.withdraw();
       warnOnce(
         `the stream \`${name}\` runs a second time, and only one run is cached; close the first ` +
@@ -105,6 +145,14 @@ export class Producer {
   /** Only a payment is worth that. A nested call may have an effect, which nobody can share. */
   get #mayStepAhead(): boolean {
     return this.isShared && this.tool.isObserved && !withCalls.has(this.tool.function);
+  }
+
+  #idleMillis(since: number): number {
+    return now() - Math.max(since, this.#pausedAt);
+  }
+
+  #stepAhead(): void {
+    this.#ahead.push(this.#step(() => this.#generator.next()));
   }
 
   #step(resume: () => Step | Promise<Step>): Promise<Step> {

@@ -53,9 +53,8 @@ export class Timing {
     return oldest < turns;
   }
 
-  /** A tool that only sleeps is cached by its next run, which has hits. A tape may have no next. */
-  mayHaveTimedOut(isTaped: boolean): boolean {
-    return this.hasTimedOut || (this.wasWoken && this.#hasSlowCall && !isTaped);
+  get mayHaveTimedOut(): boolean {
+    return this.hasTimedOut || (this.wasWoken && this.#hasSlowCall);
   }
 }
 
@@ -92,9 +91,10 @@ export function watchTimers(): () => void {
   };
 }
 
-export function warnOfTimer(tool: string): void {
+export function warnOfTimer(tool: string, isForReplay: boolean): void {
+  const fate = isForReplay ? "used only by replays" : "not cached";
   warnOnce(
-    `this result of \`${tool}\` is not cached, because a timer woke it or a race ended during a ` +
+    `this result of \`${tool}\` is ${fate}, because a timer woke it or a race ended during a ` +
       "nested call, as in a timeout; if it only sleeps or limits a rate, do that in the inner tool",
   );
 }

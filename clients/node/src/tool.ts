@@ -5,10 +5,11 @@ import { clearInterval, setInterval } from "node:timers";
 import type { Call } from "./call.js";
 import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./definition.js";
 import { define, keysOf, withOptions } from "./definition.js";
-import { Exchange } from "./exchange.js";
+import { Exchange, type Found } from "./exchange.js";
 import { now } from "./pauses.js";
-import { type AnyGenerator, Producer, TAKES_NO_VALUE, producers } from "./producer.js";
+import { ASK_MILLIS, type AnyGenerator, Producer, TAKES_NO_VALUE, producers } from "./producer.js";
 import { unwatched } from "./timeouts.js";
+import { decode } from "./values.js";
 import { tools } from "./walk.js";
 
 interface Methods<A extends unknown[]> {
@@ -87,11 +88,39 @@ function callable(definition: Definition): object {
   return Object.assign(value, methods, { answer });
 }
 
-/** How often a call that waits for an item tells the run of its stream in this process. */
-const ASK_MILLIS = 100;
-
 /** Ends the streams that were dropped without `return`. Others may wait for them. */
 const dropped = new FinalizationRegistry<Producer>((producer) => producer.abandon());
+
+/** Returns a function that gives the next item of a hit, or of another caller's run. */
+function reader(exchange: Exchange, consumer: Set<object | undefined>): () => Promise<Found> {
+  const { delivered, question } = exchange;
+  const other = (): Producer | undefined => {
+    if (question.policy === "disabled") return undefined;
+    const producer = producers.get(question.withoutPolicy);
+    consumer.add(producer?.consumer.deref());
+    return producer;
+  };
+  const lookUp = (): Promise<Found> => {
+    const since = now();
+    const ask = (): void => other()?.serve(exchange, since);
+    ask();
+    const timer = setInterval(ask, ASK_MILLIS).unref();
+    return exchange.lookUp().finally(() => clearInterval(timer));
+  };
+  if (other()?.mayStrandCalls) {
+    const held: unknown[] = (delivered.held = []);
+    return async () => {
+      if (!exchange.answer) await lookUp();
+      return exchange.answer && held.length > 0 ? { item: decode(held.shift()) } : undefined;
+    };
+  }
+  let followed: Producer | undefined;
+  return async () => {
+    const found = (await followed?.itemFor(exchange)) ?? (await lookUp());
+    if (delivered.items.length === 1 && other()?.hasGiven(exchange)) followed = other();
+    return found;
+  };
+}
 
 async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<unknown, unknown> {
   // Only this generator refers to it, and those that have waited for its items.
@@ -99,20 +128,10 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
   const exchange = new Exchange(definition, args);
   const request = exchange.question.withoutPolicy;
   const policy = exchange.question.policy ?? "normal";
-  const lookUp = () => {
-    const since = now();
-    const ask = (): void => {
-      const other = policy === "disabled" ? undefined : producers.get(request);
-      consumer.add(other?.consumer.deref());
-      other?.serve(exchange, since);
-    };
-    ask();
-    const timer = setInterval(ask, ASK_MILLIS).unref();
-    return exchange.lookUp().finally(() => clearInterval(timer));
-  };
+  const read = reader(exchange, consumer);
   let producer: Producer | undefined;
   try {
-    for (let next; (next = await unwatched(lookUp));) {
+    for (let next; (next = await unwatched(read));) {
       exchange.setAwaited(false);
       if ((yield next.item) !== undefined) throw new TypeError(TAKES_NO_VALUE);
       exchange.setAwaited(true);

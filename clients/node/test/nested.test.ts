@@ -5,9 +5,9 @@ import { resolve } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { type Tool, tool } from "evalmesh";
+import { type Call, type Tool, tool } from "evalmesh";
 
-import { ROOT, mortalNode, ran, warnings } from "./support.js";
+import { ROOT, collect, mortalNode, ran, warnings } from "./support.js";
 
 test("a new source or key of the inner tool is used", () => {
   for (const [key, suffix, printed] of [
@@ -376,4 +376,48 @@ test("an effectful stream does not run ahead for a second consumer", async () =>
   for (const stream of streams) await stream.next();
   for (const stream of streams) await stream.return();
   deepEqual(ran, []);
+});
+
+for (const input of ["variable", "tool"]) {
+  for (const again of [0, 1]) {
+    test(`a stream that uses a ${input} is read again by its consumer at ${again}`, async () => {
+      const options = { observed: true, version: 1, key: [input, again] };
+      const model = tool(`late ${input} ${again}`, () => 1, options);
+      const thinking = async function* (call: Call) {
+        const run = ran.push(1);
+        yield [0, run];
+        await (input === "tool" ? model() : call.env("MADE_UP"));
+        yield [1, run];
+        yield [2, run];
+      };
+      const agent = tool("reads late", thinking, options);
+      const ofRun = (run: number) => [0, 1, 2].map((index) => [index, run]);
+      const items = [];
+      for await (const item of agent()) {
+        // After its input, the first run may be outdated.
+        if (items.push(item) === again + 1) deepEqual(await collect(agent()), ofRun(again + 1));
+      }
+      deepEqual([items, (await warnings()).length <= again], [ofRun(1), true]);
+    });
+  }
+}
+
+test("on a tape, only a replay uses what may be the fallback of a timeout", async () => {
+  const options = { observed: true, version: 1, key: null, tape: "tape" };
+  const slow = tool("slow on tape", () => setTimeout(100, "answer"), options);
+  const waiting = async () => {
+    const call = slow();
+    const first = await new Promise((resolve) => {
+      if (ran.push(1) === 1) globalThis.setTimeout(resolve, 1, "fallback");
+      void call.then(resolve);
+    });
+    await call;
+    return first;
+  };
+  const outer = tool("falls back", waiting, options);
+  const replayed = outer.options({ policy: "replay" });
+  for (const value of ["fallback", "answer"]) {
+    deepEqual([await outer(), await replayed()], [value, value]);
+  }
+  match(String(await warnings()), /used only by replays/);
 });
