@@ -116,11 +116,6 @@ impl Redaction {
         self.is_secret_name(name) || is_cookie(name) || is_key
     }
 
-    /// Whether a field beside one called `value` has the name of that value.
-    pub(crate) fn names_header(field: &str) -> bool {
-        ["name", "key", "header"].iter().any(|it| it.eq_ignore_ascii_case(field))
-    }
-
     fn has_secret_prefix(&self, word: &str) -> bool {
         let mut all = SECRET_PREFIXES.into_iter().chain(self.prefixes.iter().map(String::as_str));
         all.any(|prefix| word.strip_prefix(prefix).is_some_and(|rest| rest.len() >= MIN_SECRET_LEN))
@@ -161,11 +156,13 @@ impl Redaction {
             None if is_scheme || name.starts_with('-') => value.strip_prefix(',').unwrap_or(value),
             None if begins_pair => value.strip_prefix(',')?,
             None => {
-                let (field, value) = value.strip_prefix(',')?.split_once(':')?;
-                if !field.trim_matches(quotes).eq_ignore_ascii_case("value") {
+                let fields = value.strip_prefix(',')?;
+                let mut words = runs(fields, is_word).take(MAX_WORDS_TO_VALUE);
+                let field = words.find(|it| fields[it.clone()].eq_ignore_ascii_case("value"))?;
+                if fields[..field.start].contains(['{', '}']) {
                     return None;
                 }
-                value
+                fields[field.end..].trim_start_matches(quotes).strip_prefix(':')?
             }
         };
         let value = value.trim_start_matches(' ');
@@ -298,6 +295,9 @@ fn replaced(text: &str, mut ranges: Vec<Range<usize>>, with: &str) -> String {
     }
     result + &text[done..]
 }
+
+/// Other fields may stand between the name of a header and its value.
+const MAX_WORDS_TO_VALUE: usize = 16;
 
 /// A shorter text would match by chance.
 const MIN_SECRET_LEN: usize = 8;

@@ -203,10 +203,10 @@ impl Call {
         self.tracked().unfinished += 1;
     }
 
-    /// Says that the function may not have used a nested answer. Only a replay gets its result.
+    /// Whether callers who wait for this question wait for this run.
     #[cfg(feature = "cli")]
-    pub(crate) fn note_doubt(&self) {
-        self.tracked().used.is_uncheckable = true;
+    pub(crate) fn holds(&self, question: crate::id::ContentId) -> bool {
+        self.callers.claimed == Some(question)
     }
 
     /// Says how long the function has run, and how much of that it has stood still.

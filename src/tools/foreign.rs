@@ -19,11 +19,13 @@ pub(crate) use super::variants::{Sent, Variant};
 use super::workspace::{Choice, Variables, Workspace};
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
 use crate::client::Host;
+use crate::client::stream_reader::Source;
 use crate::error::EvalError;
 use crate::id::Digest;
+use crate::live::Events;
 use crate::reply::{Payload, Reply, Status};
 use crate::request::Class;
-use crate::stream::Event;
+use crate::stream::{Event, Metadata};
 
 pub(crate) type ForeignTool = Tool<(), Any, Any>;
 /// An item of a call, or its end.
@@ -163,7 +165,7 @@ impl ForeignTool {
             Ok::<Answered, NoAnswer>(answered)
         };
         if with_items {
-            return self.events(answering, false).boxed();
+            return with_source(self.events(answering, false));
         }
         let end = answering(self.clone()).map(|answered| {
             let (reply, origin, question) = answered?;
@@ -182,4 +184,22 @@ impl ForeignTool {
     pub(crate) fn unknown_variables(&self) -> Vec<String> {
         self.workspace.unknown_variables()
     }
+}
+
+/// Puts a `Started` before the first item, with the question that the item is for.
+fn with_source(
+    events: Events<Any, Result<Called<Any>, ToolFailure<Any>>>,
+) -> BoxStream<'static, ForeignEvent> {
+    let mut source = Some(events.control.source.clone());
+    let announce = move |event| {
+        let source = source.take_if(|_| matches!(event, Event::Chunk(_)));
+        let started = source.and_then(|source| match *source.borrow() {
+            Source::Node(id) => {
+                Some(Metadata { id: Some(id), kind: None, arguments: String::new() })
+            }
+            _ => None,
+        });
+        stream::iter(started.map(Event::Started).into_iter().chain([event]))
+    };
+    events.flat_map(announce).boxed()
 }

@@ -56,6 +56,8 @@ pub(super) struct Outer<'a> {
     pub(super) has_tape: bool,
     /// A random name of the outer tool's function with its captured values.
     pub(super) copy: Digest,
+    /// A name of its process, if that is another program.
+    pub(super) process: Option<Digest>,
 }
 
 impl Definition {
@@ -210,7 +212,8 @@ mod tests {
     /// The fingerprint for a copy of an outer tool in `/top`, with or without a tape.
     fn seen<const N: usize>(all: [Definition; N], copy: &str, has_tape: bool) -> Digest {
         let (workspace, copy) = (Workspace::new("/top".into()), Digest::of(copy.as_bytes()));
-        let outer = Outer { workspace: &workspace, reads_cache: true, has_tape, copy };
+        let outer =
+            Outer { workspace: &workspace, reads_cache: true, has_tape, copy, process: None };
         Definitions(Arc::new(all.into())).fingerprint(&outer)
     }
 

@@ -135,6 +135,8 @@ pub(super) struct CallStack {
     calls: Vec<(ContentId, Arc<Workspace>)>,
     /// The question of the innermost tool for which other callers may wait.
     innermost: Option<ContentId>,
+    /// The same, if that is the last of them.
+    pub(super) claimed: Option<ContentId>,
     /// Set once a tool that the last of them has asked has dropped a call, or seen one fail.
     has_incomplete_answer: Arc<AtomicBool>,
     /// Set if one of them was placed on this node, and so takes one of its jobs. Notifying it gives
@@ -151,9 +153,8 @@ impl CallStack {
         has_claim: bool,
     ) -> Self {
         self.calls.push((question.first, Arc::clone(workspace)));
-        if has_claim {
-            self.innermost = Some(question.id);
-        }
+        self.claimed = has_claim.then_some(question.id);
+        self.innermost = self.claimed.or(self.innermost);
         Self { has_incomplete_answer: Arc::default(), ..self }
     }
 

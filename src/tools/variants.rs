@@ -179,6 +179,7 @@ pub(crate) struct Sent {
     pub(crate) by_name: BTreeMap<String, Vec<Arc<Variant>>>,
     /// See `Outer::copy`.
     pub(crate) copy: Digest,
+    pub(crate) process: Digest,
 }
 
 /// Where a tool finds the variants of the tools that it may ask.
@@ -239,7 +240,8 @@ pub(super) fn outer<'a>(
 ) -> Result<Outer<'a>, EvalError> {
     let copy = catalog.copy_of(identity)?;
     let (reads_cache, has_tape) = (host.reads_cache(), host.tape_path().is_some());
-    Ok(Outer { workspace, reads_cache, has_tape, copy })
+    let process = if let Catalog::Sent(sent) = catalog { Some(sent.process) } else { None };
+    Ok(Outer { workspace, reads_cache, has_tape, copy, process })
 }
 
 /// The definitions of some variants.

@@ -160,4 +160,10 @@ async fn a_result_with_a_secret_is_returned_and_not_recorded() {
     let called = echo.call(&"it is hunter2".to_owned()).await.expect("a value");
     assert_eq!((called.value.as_str(), called.id), ("it is hunter2", None));
     assert!(!project.text().contains("hunter2"));
+
+    let echo = node.tool("mirror", 1, async |_: Call, it: Value| Ok::<_, ToolError>(it)).pure();
+    let key = "made-up-0123";
+    for header in [json!(["x-api-key", key]), json!({ "name": "x-api-key", "value": key })] {
+        assert_eq!(echo.call(&header).await.expect("a value").id, None);
+    }
 }

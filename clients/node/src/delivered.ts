@@ -13,6 +13,8 @@ export class Delivered {
   items: unknown[] = [];
   /** If set, items collect here until the node has confirmed them. */
   held?: unknown[];
+  /** The claim of the run that they are from, if the node has named one. */
+  claim?: string;
   /** Those that must come again. */
   #due: unknown[] = [];
 
@@ -39,6 +41,7 @@ export class Delivered {
   /** Follows an event of the node. Returns whether it is an item that is not to be passed on. */
   skips(name: string, data: unknown): boolean {
     if (["env", "restart", "claim"].includes(name)) this.rewind();
+    if (name === "joined") this.claim = (data as { claim: string }).claim;
     if (name === "end") this.end();
     if (name !== "item") return false;
     this.held?.push(data);

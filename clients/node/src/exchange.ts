@@ -32,7 +32,7 @@ import { type Address, type Event, type Response, post, postTo } from "./node.js
 import { Pauses, now } from "./pauses.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
-import { Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
+import { DOUBT, Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
 import { decode, encodeResult } from "./values.js";
 import { type Run, current, spoilOtherCopies } from "./variants.js";
 
@@ -136,8 +136,8 @@ export class Exchange {
     return this.#tool.isMemoised;
   }
 
-  get hasClaim(): boolean {
-    return this.#claim !== undefined;
+  get claimId(): string | undefined {
+    return this.#claim?.id;
   }
 
   get hasInputs(): boolean {
@@ -537,7 +537,7 @@ export class Exchange {
     // A tool that only sleeps is cached by its next run, which has hits. A tape may have no next.
     const isForReplay = this.isTaped && !hasDropped && !this.timing.hasTimedOut;
     if (!hasDropped && !this.#isVolatile) warnOfTimer(this.#tool.name, isForReplay);
-    if (isForReplay) return void this.#read({ kind: "doubt" });
+    if (isForReplay) return this.#trackOwn(DOUBT);
     this.#isVolatile = true;
     void this.#read({ kind: "timeout" });
   }

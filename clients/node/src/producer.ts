@@ -6,7 +6,6 @@
  * generator makes no step that none of its consumers has asked for.
  */
 
-import { setTimeout } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 
 import type { Definition } from "./definition.js";
@@ -20,8 +19,6 @@ export type AnyGenerator<I = unknown, R = unknown> = AsyncGenerator<I, R> | Gene
 type Step = IteratorResult<unknown, unknown>;
 
 export const TAKES_NO_VALUE = "a cached or shared stream takes no value; make its tool `volatile`";
-/** How often a call that waits for an item looks at the run of its stream in this process. */
-export const ASK_MILLIS = 100;
 /** A consumer that keeps an item for so long is taken to wait for the second call. */
 const STALLED_MILLIS = 5000;
 /** The same if that call has items of an observation, and so fails without this run. */
@@ -29,8 +26,6 @@ const LONG_STALLED_MILLIS = 60_000;
 
 /** The streams that this process is producing, by their questions. */
 export const producers = new Map<string, Producer>();
-/** The generator functions that have been seen to call other tools. */
-const withCalls = new WeakSet();
 
 export class Producer {
   /** Whether other calls may wait for it. */
@@ -46,6 +41,9 @@ export class Producer {
   /** When the generator last gave an item. */
   #pausedAt = 0;
   #isOver = false;
+  #hasFollowers = false;
+  /** Whether the consumer has an item that the generator may still change. */
+  #hasOriginal = false;
 
   constructor(
     exchange: Exchange,
@@ -77,14 +75,17 @@ export class Producer {
     return this.tool.isObserved && this.#exchange.hasInputs;
   }
 
-  /** Whether a call that has just got its first item has got it from this run. */
-  hasGiven(waiting: Exchange): boolean {
+  /** Takes on a call that has just got its first item, if that is from this run. */
+  addFollower(waiting: Exchange): boolean {
+    if (waiting.delivered.claim !== this.#exchange.claimId || this.#hasOriginal) return false;
     const { isObserved, options } = this.tool;
     // With other terms, the call may have hit an answer that this run is to replace.
     const hasSameTerms = options.maxAge === undefined && waiting.accept === this.#exchange.accept;
     const first = this.#exchange.sharedItems?.[0];
     if (!isObserved || !hasSameTerms || first === undefined) return false;
-    return isDeepStrictEqual([decode(JSON.parse(first))], waiting.delivered.items.map(decode));
+    const isSame = isDeepStrictEqual(decode(JSON.parse(first)), decode(waiting.delivered.items[0]));
+    this.#hasFollowers ||= isSame;
+    return isSame;
   }
 
   /**
@@ -93,7 +94,6 @@ export class Producer {
    * call has the same directory and variables, and has begun before any input was read.
    */
   async itemFor({ delivered }: Exchange): Promise<Found> {
-    const since = now();
     for (let items; (items = this.#exchange.sharedItems) && !this.#isOver;) {
       const json = items[delivered.items.length];
       if (json !== undefined) {
@@ -101,8 +101,7 @@ export class Producer {
         return { item: decode(JSON.parse(json)) };
       }
       if (this.#openSteps > 0) await this.#last;
-      else if (this.#mayStepAhead || this.#idleMillis(since) > STALLED_MILLIS) this.#stepAhead();
-      else await setTimeout(ASK_MILLIS);
+      else this.#stepAhead();
     }
     return undefined;
   }
@@ -115,7 +114,7 @@ export class Producer {
     const patience = isObserved && count > 0 ? LONG_STALLED_MILLIS : STALLED_MILLIS;
     if (this.#mayStepAhead && count === this.#itemCount) {
       this.#stepAhead();
-    } else if (this.#idleMillis(since) > patience) {
+    } else if (now() - Math.max(since, this.#pausedAt) > patience) {
       this.withdraw();
       warnOnce(
         `the stream \`${name}\` runs a second time, and only one run is cached; close the first ` +
@@ -144,11 +143,7 @@ export class Producer {
 
   /** Only a payment is worth that. A nested call may have an effect, which nobody can share. */
   get #mayStepAhead(): boolean {
-    return this.isShared && this.tool.isObserved && !withCalls.has(this.tool.function);
-  }
-
-  #idleMillis(since: number): number {
-    return now() - Math.max(since, this.#pausedAt);
+    return this.isShared && this.tool.isObserved && !this.#exchange.hasChildren;
   }
 
   #stepAhead(): void {
@@ -161,7 +156,6 @@ export class Producer {
       if (this.#isOver) return { done: true, value: undefined };
       exchange.pauses.setPaused(false);
       const { done, value } = await exchange.running(resume);
-      if (exchange.hasChildren) withCalls.add(this.tool.function);
       if (!done) {
         const encoded = (): unknown => JSON.parse(encodeResult(value).json);
         const isRepeated = exchange.delivered.isRepeated(encoded);
@@ -171,7 +165,8 @@ export class Producer {
         this.#itemCount += 1;
         if (isRepeated) return advance();
         // The generator may change the item while the consumer still uses it.
-        return { value: this.#mayStepAhead ? copy() : value };
+        this.#hasOriginal = !this.#mayStepAhead && !this.#hasFollowers;
+        return { value: this.#hasOriginal ? value : copy() };
       }
       this.#isOver = true;
       exchange.delivered.end();

@@ -112,7 +112,7 @@ export class Question {
 
   #with(identity: string, keys: string[], settings: { policy?: string; tape?: string }): string {
     const described = describe(this.#tool, identity, keys, { ...settings, dir: this.#dir });
-    const run = settings.policy === "once" ? `"run":"${RUN}",` : "";
+    const run = settings.policy === "once" || settings.tape ? `"run":"${RUN}",` : "";
     return `${described},${run}"arguments":${this.#encoded.json}`;
   }
 }

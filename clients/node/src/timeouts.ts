@@ -58,6 +58,9 @@ export class Timing {
   }
 }
 
+/** The variable that marks such an entry of a tape. */
+export const DOUBT = "a nested call may have timed out";
+
 const BRIEFLY = { depth: 0, colors: false, customInspect: false, maxStringLength: 0 };
 /** A hit that takes longer has waited, as for the run of another caller. */
 const MAX_HIT_MILLIS = 100;
@@ -92,7 +95,7 @@ export function watchTimers(): () => void {
 }
 
 export function warnOfTimer(tool: string, isForReplay: boolean): void {
-  const fate = isForReplay ? "used only by replays" : "not cached";
+  const fate = isForReplay ? "kept only for replays" : "not cached";
   warnOnce(
     `this result of \`${tool}\` is ${fate}, because a timer woke it or a race ended during a ` +
       "nested call, as in a timeout; if it only sleeps or limits a rate, do that in the inner tool",

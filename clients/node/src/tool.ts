@@ -7,7 +7,7 @@ import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./d
 import { define, keysOf, withOptions } from "./definition.js";
 import { Exchange, type Found } from "./exchange.js";
 import { now } from "./pauses.js";
-import { ASK_MILLIS, type AnyGenerator, Producer, TAKES_NO_VALUE, producers } from "./producer.js";
+import { type AnyGenerator, Producer, TAKES_NO_VALUE, producers } from "./producer.js";
 import { unwatched } from "./timeouts.js";
 import { decode } from "./values.js";
 import { tools } from "./walk.js";
@@ -88,6 +88,9 @@ function callable(definition: Definition): object {
   return Object.assign(value, methods, { answer });
 }
 
+/** How often a call that waits for an item tells the run of its stream in this process. */
+const ASK_MILLIS = 100;
+
 /** Ends the streams that were dropped without `return`. Others may wait for them. */
 const dropped = new FinalizationRegistry<Producer>((producer) => producer.abandon());
 
@@ -117,7 +120,7 @@ function reader(exchange: Exchange, consumer: Set<object | undefined>): () => Pr
   let followed: Producer | undefined;
   return async () => {
     const found = (await followed?.itemFor(exchange)) ?? (await lookUp());
-    if (delivered.items.length === 1 && other()?.hasGiven(exchange)) followed = other();
+    if (delivered.items.length === 1 && other()?.addFollower(exchange)) followed = other();
     return found;
   };
 }
@@ -142,7 +145,7 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
     producer = new Producer(exchange, definition, new WeakRef(consumer));
     // Nobody waits for other runs, so they must not run ahead.
     const isShared = definition.isMemoised && ["normal", "once"].includes(policy);
-    producer.isShared = isShared && exchange.hasClaim;
+    producer.isShared = isShared && exchange.claimId !== undefined;
     if (producer.isShared) producers.set(request, producer);
     dropped.register(consumer, producer, consumer);
     for (let step = producer.next(undefined); ;) {

@@ -414,10 +414,35 @@ test("on a tape, only a replay uses what may be the fallback of a timeout", asyn
     await call;
     return first;
   };
-  const outer = tool("falls back", waiting, options);
+  const outer = tool("falls back", waiting, { ...options, observed: false });
   const replayed = outer.options({ policy: "replay" });
   for (const value of ["fallback", "answer"]) {
     deepEqual([await outer(), await replayed()], [value, value]);
   }
-  match(String(await warnings()), /used only by replays/);
+  match(String(await warnings()), /kept only for replays/);
+});
+
+test("a recording keeps to its observation that has slept, and the next one does not", async () => {
+  const options = { observed: true, version: 1, key: null, tape: "tape" };
+  const search = tool("staggered search", () => setTimeout(100, "found"), options);
+  const planning = () => Promise.all([search(), setTimeout(1)]).then(() => ran.push(1));
+  const plan = tool("staggers", planning, options);
+  deepEqual([await plan(), await plan(), await tool("staggers", planning, options)()], [1, 1, 2]);
+  match(String(await warnings()), /kept only for replays/);
+});
+
+test("a hit does not follow a run for other files that begins with the same item", async () => {
+  const reading = async function* (call: Call) {
+    yield "thinking";
+    yield [await call.readText("file"), ran.push(1)];
+  };
+  const agent = tool("begins alike", reading, { observed: true, version: 1 });
+  writeFileSync("file", "one");
+  const recorded = await collect(agent());
+  writeFileSync("file", "other");
+  const open = agent();
+  await open.next();
+  writeFileSync("file", "one");
+  deepEqual([await collect(agent()), ran], [recorded, [1]]);
+  await open.return();
 });

@@ -166,3 +166,33 @@ def test_a_context_that_outlives_its_run_keeps_no_sample():
     first = judges.answer().id
     connects.sample(1)()
     assert judges.answer().id == first
+
+
+TEAMS = """
+import os
+os.environ.update(EVALMESH_TAPE="teams.jsonl", EVALMESH_TAPE_POLICY={!r})
+import warnings
+warnings.simplefilter("ignore")
+
+def chat(size):
+    return evalmesh.tool(pure=True, name="model", version=1, key=size)(lambda text: size + text)
+
+def team(writer, critic):
+    @evalmesh.tool(observed=True, version=1, key=None)
+    def debate(): return critic(writer({!r}))
+    return debate
+
+a, b = chat("a"), chat("b")
+"""
+
+
+def test_a_tool_with_two_models_of_one_name_is_recorded_anew():
+    for policy in ("normal", "write-only"):
+        for mode in (policy, "replay"):
+            assert python(TEAMS.format(mode, policy) + "print(team(a, b)())") == f"ba{policy}\n"
+
+
+def test_a_copy_with_other_roles_is_not_replayed():
+    python(TEAMS.format("normal", "") + "team(a, b)(), team(b, a)(), a.forget('')")
+    replay = "try: team(a, b)()\nexcept evalmesh.Missing as miss: print(miss)"
+    assert "which of several tools" in python(TEAMS.format("replay", "") + replay)

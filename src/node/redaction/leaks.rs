@@ -63,6 +63,19 @@ impl Redaction {
         String::from_utf8(bytes_of(json)?.into_owned()).ok()
     }
 
+    /// The name and the value of a header that is a pair, or an object with a field `value`.
+    pub(crate) fn as_header(json: &Json) -> Option<(String, &Json)> {
+        let field = |wanted: &str| {
+            let mut fields = json.as_object()?.iter();
+            fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
+        };
+        let (name, value) = match json.as_array().map(Vec::as_slice) {
+            Some([name, value]) => (name, value),
+            _ => (["name", "key", "header"].into_iter().find_map(field)?, field("value")?),
+        };
+        Some((Self::text_of(name).filter(|it| !it.contains(char::is_whitespace))?, value))
+    }
+
     /// Says which secret is in one of the texts of a result, without showing it.
     pub(crate) fn leak(&self, arguments: &Json, texts: &[&str]) -> Option<String> {
         let is_shown = |secret: &str| texts.iter().any(|it| !occurrences(it, secret).is_empty());
@@ -86,6 +99,13 @@ impl Redaction {
 
     /// Collects the secrets in the value of a field.
     fn find_in<'a>(&self, field: &str, json: &'a Json, found: &mut Vec<Cow<'a, str>>) {
+        // A list of words, such as `["password", "username"]`, has no digits.
+        if let Some((name, value)) = Self::as_header(json)
+            && Self::is_credential(&name)
+            && Self::text_of(value).is_some_and(|text| has_digit(&text))
+        {
+            self.find_in(&name, value, found);
+        }
         if Self::is_credential(field) && json.is_object() {
             let text = Self::text_of(json).filter(|text| is_distinctive(field, text));
             found.extend(text.map(Cow::Owned));

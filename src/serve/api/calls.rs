@@ -140,6 +140,7 @@ impl Calls {
         let stage = Stage::Waiting { items: 0 };
         let (tally, attachments) = (self.tally.clone(), takes_attachments.then(VecDeque::new));
         let mut open = OpenCall {
+            calls: Arc::clone(self),
             tool,
             events,
             parent,
@@ -188,6 +189,7 @@ impl Calls {
         }
         let has_own_dir = own_dir.is_some()
             || parent.as_ref().is_some_and(|parent| parent.call.dir() != asked.dir);
+        let process = Digest::of(asked.run.as_bytes());
         let mut foreign = Foreign { has_own_dir, ..self.foreign(asked)? };
         let not_taped = Arc::default();
         foreign.host = foreign.host.reporting_to(Arc::clone(&not_taped));
@@ -210,7 +212,7 @@ impl Calls {
             waited: Duration::from_millis(waited),
             variant: variant.transpose()?,
             is_resumed: variables.remove(RESUMED).is_some(),
-            tools: self.sent_tools(&mut variables)?,
+            tools: self.sent_tools(&mut variables, process)?,
             variables,
             parent: parent.as_ref().map(|parent| &parent.call),
         };
@@ -261,6 +263,7 @@ impl Calls {
     fn sent_tools(
         &self,
         variables: &mut BTreeMap<String, Option<String>>,
+        process: Digest,
     ) -> Result<Sent, ApiError> {
         let copy = Digest::of(variables.remove(COPY).flatten().unwrap_or_default().as_bytes());
         let mut by_name = BTreeMap::new();
@@ -272,7 +275,7 @@ impl Calls {
             by_name
                 .insert(name[NESTED_TOOL.len()..].to_owned(), variants.collect::<Result<_, _>>()?);
         }
-        Ok(Sent { by_name, copy })
+        Ok(Sent { by_name, copy, process })
     }
 
     /// The node with the settings of a call.
@@ -323,6 +326,7 @@ enum Stage {
 
 /// A call whose client is listening.
 struct OpenCall {
+    calls: Arc<Calls>,
     tool: ForeignTool,
     events: BoxStream<'static, ForeignEvent>,
     parent: Option<Arc<Claim>>,
@@ -363,6 +367,13 @@ impl OpenCall {
                     return Some(http::event("item", &item.tagged()));
                 }
                 Event::Diagnostic(Diagnostic::Mismatch) => return Some(restart()),
+                Event::Started(started)
+                    if self.known_items.is_some()
+                        && let Some(id) =
+                            started.id.and_then(|it| self.calls.claims.id_for(it)) =>
+                {
+                    return Some(http::event("joined", &json!({ "claim": id })));
+                }
                 Event::Started(_) | Event::Diagnostic(_) => {}
             }
         }

@@ -13,6 +13,7 @@ use serde_json::{Value as Json, json};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{ApiError, Responded};
+use crate::id::ContentId;
 use crate::node::streams::random_name;
 use crate::serve::door::http;
 use crate::tools::{Any, Call, Encoded};
@@ -56,6 +57,11 @@ impl Claims {
         }
     }
 
+    /// The id of the claim to a question, if a client has it.
+    pub(super) fn id_for(&self, question: ContentId) -> Option<String> {
+        lock(&self.0).iter().find(|(_, claim)| claim.call.holds(question)).map(|(id, _)| id.clone())
+    }
+
     pub(super) fn get(&self, id: &str) -> Result<Arc<Claim>, ApiError> {
         lock(&self.0).get(id).cloned().ok_or_else(ended)
     }
@@ -83,7 +89,6 @@ pub(super) enum Read {
     Env { name: String, value: Option<String> },
     Volatile,
     Timeout,
-    Doubt,
 }
 
 #[derive(Deserialize)]
@@ -116,10 +121,6 @@ impl Claim {
             }
             Read::Timeout => {
                 call.note_unfinished_call();
-                Ok(Json::Null)
-            }
-            Read::Doubt => {
-                call.note_doubt();
                 Ok(Json::Null)
             }
             Read::Volatile => {

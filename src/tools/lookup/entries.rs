@@ -42,8 +42,11 @@ pub(super) struct Match {
 impl Match {
     /// Whether another copy of the tool has recorded it, and may have captured other inner tools.
     pub(super) fn is_of_other_copy(&self, outer: &Outer<'_>) -> bool {
-        let has_choice = self.tools.values().any(|definitions| definitions.is_ambiguous(outer));
-        has_choice && self.entry.recorded_by != Some(outer.copy)
+        self.has_choice(outer) && self.entry.recorded_by != Some(outer.copy)
+    }
+
+    fn has_choice(&self, outer: &Outer<'_>) -> bool {
+        self.tools.values().any(|definitions| definitions.is_ambiguous(outer))
     }
 
     /// The tools that it has asked, if they all still exist.
@@ -81,8 +84,10 @@ impl Found {
             (it.entry.id, if is_own { Replaced::Always } else { Replaced::IfSameTools })
         };
         let mut replaced: BTreeMap<_, _> = self.matches.iter().map(by_copy).collect();
+        // With a choice, an outdated one could keep a replay from using the new one.
+        let outdated = self.outdated.iter().filter(|it| is_refresh || it.has_choice(outer));
+        replaced.extend(outdated.map(by_copy));
         if is_refresh {
-            replaced.extend(self.outdated.iter().map(by_copy));
             let possible = self.redefined.iter().filter(|it| it.chosen(outer).is_some());
             replaced.extend(possible.map(|it| (it.entry.id, Replaced::IfAnswerDiffers)));
         }
@@ -92,10 +97,16 @@ impl Found {
     /// Whether the caller may be a copy of the tool for which this entry has the wrong answer.
     pub(super) fn has_dissent(&self, entry: &Entry, outer: &Outer<'_>) -> bool {
         let differs = |it: &&Match| it.entry.reply.answer() != entry.reply.answer();
+        let has_other_tools = |it: &&Match| it.entry.choice.differs_from(&entry.choice);
+        let redefined = self.redefined.iter().filter(|it| differs(it) && has_other_tools(it));
         // What an outdated one would answer now is unknown.
-        let mut unfit = self.redefined.iter().filter(differs).chain(&self.outdated);
-        self.matches.iter().any(|it| differs(&it))
-            || unfit.any(|it| it.entry.has_other_tools(entry) && it.chosen(outer).is_some())
+        let outdated = self
+            .outdated
+            .iter()
+            .filter(|it| has_other_tools(it) || (differs(it) && it.entry.choice.has_namesakes()));
+        // If a nested answer has changed, one tool may well have taken both courses.
+        let is_of_copy = |it: &Match| it.entry.has_seen_same(entry) && it.chosen(outer).is_some();
+        self.matches.iter().any(|it| differs(&it)) || redefined.chain(outdated).any(is_of_copy)
     }
 }
 
@@ -124,7 +135,7 @@ impl<'a> Search<'a> {
         let mut candidates: Vec<_> =
             self.entries.iter().copied().filter(|it| it.key == key).collect();
         // Those whose nested calls can be checked come first.
-        candidates.sort_by_key(|entry| has_unchecked_calls(entry.inputs.keys()));
+        candidates.sort_by_key(|it| (has_unchecked_calls(it.inputs.keys()), it.is_doubtful()));
         // The second has entries that differ only in credentials that are missing now.
         let (mut found, mut without_keys) = (Found::default(), Vec::new());
         for entry in candidates {

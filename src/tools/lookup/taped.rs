@@ -10,6 +10,7 @@ use super::entries::{Found, Match, Search};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Origin;
+use crate::request::Class;
 use crate::tools::encoding::Encoded;
 use crate::tools::nested::{Outer, has_unchecked_calls};
 use crate::tools::question::Answered;
@@ -160,7 +161,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let (of_others, own): (Vec<_>, Vec<_>) =
             found.matches.iter().partition(|it| it.is_of_other_copy(&outer));
         if let Some(first) = own.first() {
-            let is_checked = !has_unchecked_calls(first.entry.inputs.keys());
+            // A second observation would differ, and the recording could then not be replayed.
+            let is_own_observation =
+                self.class == Class::Observed && first.entry.recorded_by == Some(outer.copy);
+            let is_checked = !has_unchecked_calls(first.entry.inputs.keys())
+                && (is_own_observation || !first.entry.is_doubtful());
             return Ok((is_checked || !asked.may_run).then_some(first));
         }
         // If copies with a choice have disagreed, it cannot be told which of them this one is.

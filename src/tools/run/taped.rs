@@ -57,12 +57,13 @@ impl Run {
         let as_outer = |identity| outer(&self.host, &self.workspace, &self.catalog, identity);
         let outer = self.identity.as_ref().map(as_outer).transpose()?;
         let recorded_by = outer.as_ref().map(|it| it.copy);
+        let recorded_in = outer.as_ref().and_then(|it| it.process);
         let choice = outer.as_ref().map(|it| Choice::new(&question.chosen, it)).unwrap_or_default();
         let has_choice =
             outer.is_some_and(|outer| question.tools.values().any(|it| it.is_ambiguous(&outer)));
         let add = move || {
             let added = Entry::new(&host, heading, &question, choice, &reply)
-                .map(|entry| Entry { recorded_by, ..entry })
+                .map(|entry| Entry { recorded_by, recorded_in, ..entry })
                 .and_then(|entry| {
                     tape.add(entry, &attempt, has_choice).map_err(|it| it.to_string())
                 });

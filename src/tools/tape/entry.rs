@@ -48,17 +48,14 @@ const MAX_SHOWN_DEPTH: usize = 64;
 
 /// The value of a field without secrets and bytes.
 fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
+    let header = Redaction::as_header(&json).map(|(name, _)| name);
+    let header = header.filter(|name| host.redaction_rules().is_secret_field(name));
     match json {
         _ if levels == 0 => "<nested>".into(),
         Json::String(_) if field == "$bytes" => "<bytes>".into(),
         Json::String(_) if host.redaction_rules().is_secret_field(field) => "<secret>".into(),
         Json::String(text) => host.redact(&text).into(),
         Json::Array(items) => {
-            // A header is often a pair of its name and its value.
-            let header = match &items[..] {
-                [name, _] => secret_header(host, name),
-                _ => None,
-            };
             let item = |(at, item)| {
                 let field = header.as_deref().filter(|_| at == 1).unwrap_or(field);
                 redacted(host, field, item, levels - 1)
@@ -66,9 +63,6 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
             items.into_iter().enumerate().map(item).collect()
         }
         Json::Object(object) => {
-            // Or an object with them.
-            let header = object.iter().find(|(name, _)| Redaction::names_header(name));
-            let header = header.and_then(|(_, name)| secret_header(host, name));
             let entry = |(name, value): (String, Json)| {
                 let field = header.as_ref().filter(|_| name.eq_ignore_ascii_case("value"));
                 (host.redact(&name), redacted(host, field.unwrap_or(&name), value, levels - 1))
@@ -77,12 +71,6 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
         }
         plain => plain,
     }
-}
-
-/// The text of a value, if that is the name of a header with a secret.
-fn secret_header(host: &Host, name: &Json) -> Option<String> {
-    let name = Redaction::text_of(name).filter(|name| !name.contains(char::is_whitespace))?;
-    host.redaction_rules().is_secret_field(&name).then_some(name)
 }
 
 /// Names the secret in a result, also if it is split over the items of a stream.
@@ -138,9 +126,19 @@ pub(in crate::tools) struct Entry {
     pub(in crate::tools) reply: Reply,
     /// The copy of the tool that has recorded it, if this process has. It is not in the file.
     pub(in crate::tools) recorded_by: Option<Digest>,
+    /// The process of that copy; see `Outer::process`.
+    pub(in crate::tools) recorded_in: Option<Digest>,
 }
 
+/// The variable that a client reads if it cannot tell a timeout from a sleep.
+const DOUBT: &str = "a nested call may have timed out";
+
 impl Entry {
+    /// Whether it, or an answer that it has used, may be the fallback of a timeout.
+    pub(in crate::tools) fn is_doubtful(&self) -> bool {
+        self.inputs.keys().any(|it| it.kind == RootKind::External && it.name == DOUBT)
+    }
+
     /// Whether both are of one call, and have not found any input different, nested answers aside.
     pub(super) fn may_answer_like(&self, other: &Self) -> bool {
         let mut inputs = self.inputs.iter().filter(|(input, _)| !is_answer(input));
@@ -148,11 +146,10 @@ impl Entry {
             && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
     }
 
-    /// Whether they have asked different tools, and no input or nested answer explains that.
-    pub(in crate::tools) fn has_other_tools(&self, other: &Self) -> bool {
+    /// Whether they have got the same for each file, variable and nested call that both have used.
+    pub(in crate::tools) fn has_seen_same(&self, other: &Self) -> bool {
         let mut inputs = self.inputs.iter().filter(|(input, _)| input.tool().is_none());
-        self.choice.differs_from(&other.choice)
-            && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
+        inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
     }
 
     /// Whether both have read the same and made the same nested calls, whatever other tools of
@@ -216,6 +213,7 @@ impl Entry {
             choice: line.asked,
             reply,
             recorded_by: None,
+            recorded_in: None,
         })
     }
 }

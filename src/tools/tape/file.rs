@@ -74,9 +74,13 @@ impl Attempt {
             // The entries of outer tools may name it.
             return old.id == new.id;
         }
+        // That of another process is taken for an earlier run of this very copy.
+        let may_have_other_roles = old.choice.has_namesakes()
+            && old.recorded_by.is_some()
+            && old.recorded_in == new.recorded_in;
         let is_earlier = self.earlier.get(&old.id).is_some_and(|replaced| match replaced {
             Replaced::Always => true,
-            Replaced::IfSameTools => has_same_tools() && !old.choice.has_namesakes(),
+            Replaced::IfSameTools => has_same_tools() && !may_have_other_roles,
             Replaced::IfAnswerDiffers => has_same_tools() && differs(),
         });
         is_earlier || old.id == new.id || (self.is_refresh && old.has_same_calls(new) && differs())

@@ -81,6 +81,7 @@ fn redaction_removes_what_looks_like_a_secret_and_nothing_else() {
             r#"[["x-api-key","<secret>"],["Cookie","<secret>"]]"#,
         ),
         (r#"{"name":"Cookie","value":"a b"}"#, r#"{"name":"Cookie","value":"<secret>"}"#),
+        ("{key: token, type: text, value: a}", "{key: token, type: text, value: <secret>}"),
         ("Ocp-Apim-Subscription-Key: a", "Ocp-Apim-Subscription-Key: <secret>"),
         ("Cookie: a=1; b=2\n(a cookie, b)", "Cookie: <secret>\n(a cookie, b)"),
         ("my password is abc and", "my password is <secret> and"),

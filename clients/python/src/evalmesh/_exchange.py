@@ -151,7 +151,7 @@ class Exchange:
 
     def _body(self, is_resumed: bool = False) -> dict[str, Any]:
         body = self.request.copy()
-        if body.get("policy") == "once":
+        if body.get("policy") == "once" or body.get("tape"):
             body["run"] = _RUN
         env = {name: self._variable(name) for name in tuple(self.tool.variables)}
         if is_resumed:
