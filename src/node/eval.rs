@@ -273,7 +273,6 @@ impl Node {
     }
 
     /// The answer that this node itself has on these terms.
-    #[cfg(feature = "bucket")]
     pub(super) async fn held_answer(
         &self,
         id: ContentId,

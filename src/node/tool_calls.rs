@@ -6,7 +6,8 @@
 //! evaluator, [`ToolCalls`], which runs the oldest offer; all concurrent callers share that result.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -17,9 +18,13 @@ use super::limits::SHUTDOWN_GRACE_PERIOD;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::{Done, Evaluated, Evaluator, Job};
+use crate::fabric::Time;
 use crate::id::ContentId;
 use crate::request::{Accept, Engine, Request, Terms};
 use crate::simulated::Statics;
+
+/// How long those who held claims on a killed node have to find its successor.
+const RESUMING_TIME: Duration = Duration::from_secs(2);
 
 /// The caller's function. Gets the standard input of the request, and a callback for the result.
 type ToolFn = Box<dyn FnOnce(Bytes, Done) + Send>;
@@ -62,6 +67,8 @@ pub(super) struct ToolCalls {
     argument_copies: ArgumentCopies,
     /// What the layers above keep for the tools that this process has defined on the node.
     definitions: Arc<Statics>,
+    /// Until then, a paid miss may be one that a client of the last node is computing.
+    resuming_until: Arc<OnceLock<Time>>,
 }
 
 #[derive(Default)]
@@ -210,6 +217,12 @@ impl Node {
         self.inner.machine_secret
     }
 
+    /// Gives the runs that have outlived a killed node the first turn.
+    pub(super) fn expect_resumed_claims(&self) {
+        let until = self.inner.clock.now() + RESUMING_TIME;
+        self.inner.evaluators.tools.resuming_until.get_or_init(|| until);
+    }
+
     /// As [`Eval::eval`](crate::Eval::eval). If no answer is recorded or being computed, `run` is
     /// called with the request's standard input and a callback for the result.
     pub(crate) async fn eval_by(
@@ -221,6 +234,16 @@ impl Node {
         let resolved = Arc::new(self.resolve(request, 0).await?);
         let id = self.id_of(&resolved).await?;
         let accept = resolved.request.options.accept.clone();
+        if let Some(until) = self.inner.evaluators.tools.resuming_until.get()
+            && terms.is_paid
+            && !terms.is_resumed
+            && let Some(rest) = until.0.checked_sub(self.inner.clock.now().0)
+            && self.held_answer(id, &accept.clone().unwrap_or_default(), terms).await?.is_none()
+        {
+            // The caller's runtime may have no timers.
+            let sleeping = async move { tokio::time::sleep(rest).await };
+            drop(super::spawn(&self.inner.runtime, sleeping).await);
+        }
         let _offer = self.inner.evaluators.tools.offer(id, accept, Box::new(run));
         self.answer_on_terms(id, resolved, terms).await
     }

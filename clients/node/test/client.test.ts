@@ -360,3 +360,11 @@ test("a run is still shared after the node has ended twice", async () => {
   const second = paid();
   deepEqual([await first, await second, ran.length], ["dear", "dear", 1]);
 });
+
+test("the successor of a killed node leaves time for the runs that have outlived it", async () => {
+  const kill = await mortalNode();
+  await kill();
+  const killedAt = Date.now();
+  const ranAt = await tool("after a kill", () => Date.now(), { observed: true, version: 1 })();
+  ok(ranAt - killedAt >= 2000);
+});

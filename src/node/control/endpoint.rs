@@ -107,6 +107,11 @@ impl Drop for Listener {
     }
 }
 
+/// Whether an earlier node has ended without closing its socket. The caller holds the lock.
+pub(super) fn is_left_over(data_dir: &Path) -> bool {
+    [SOCKET, PORT_FILE].iter().any(|name| data_dir.join(name).exists())
+}
+
 /// Connects to the node of this data directory. Returns the secret to send, if one is needed.
 pub(super) async fn connect(data_dir: &Path) -> io::Result<(Box<dyn Stream>, Option<[u8; 32]>)> {
     #[cfg(unix)]

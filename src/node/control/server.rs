@@ -26,7 +26,7 @@ use tokio_util::codec::FramedRead;
 use tokio_util::io::StreamReader;
 use tracing::{debug, warn};
 
-use super::endpoint::{Listener, Stream};
+use super::endpoint::{Listener, Stream, is_left_over};
 use super::protocol::{
     self, Accepted, CallError, DATA_WINDOW, MAX_CALLS, Response, ToClient, ToNode,
 };
@@ -60,6 +60,9 @@ impl ControlServer {
             .thread_name("evalmesh-control")
             .enable_all()
             .build()?;
+        if is_left_over(data_dir) {
+            node.expect_resumed_claims();
+        }
         let listener = {
             let _runtime_guard = runtime.enter();
             Listener::bind(data_dir)?
