@@ -427,7 +427,9 @@ test("a recording keeps to its observation that has slept, and the next one does
   const search = tool("staggered search", () => setTimeout(100, "found"), options);
   const planning = () => Promise.all([search(), setTimeout(1)]).then(() => ran.push(1));
   const plan = tool("staggers", planning, options);
-  deepEqual([await plan(), await plan(), await tool("staggers", planning, options)()], [1, 1, 2]);
+  deepEqual([await plan(), await plan(), await tool("staggers", planning, options)()], [1, 1, 1]);
+  cpSync("tape", "of another process");
+  equal(await plan.options({ tape: "of another process" })(), 2);
   match(String(await warnings()), /kept only for replays/);
 });
 

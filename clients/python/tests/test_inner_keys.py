@@ -196,3 +196,9 @@ def test_a_copy_with_other_roles_is_not_replayed():
     python(TEAMS.format("normal", "") + "team(a, b)(), team(b, a)(), a.forget('')")
     replay = "try: team(a, b)()\nexcept evalmesh.Missing as miss: print(miss)"
     assert "which of several tools" in python(TEAMS.format("replay", "") + replay)
+
+
+def test_a_run_that_asks_the_same_model_keeps_the_earlier_observation():
+    for text in ("first", "second"):
+        assert python(TEAMS.format("normal", text) + "print(team(a, a)())") == "aafirst\n"
+    assert python(TEAMS.format("normal", "third") + "print(team(b, b)())") == "bbthird\n"

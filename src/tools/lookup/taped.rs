@@ -20,7 +20,7 @@ use crate::tools::variants::outer;
 use crate::tools::{Miss, Nearest, NoAnswer, Tool};
 
 const COPIES_DISAGREE: &str = "which of several tools with one name it asks (give them different \
-    names, or its copies different keys, and record a new tape)";
+    names, and record a new tape)";
 
 impl Host {
     /// Fails if there is a tape that cannot be read.
@@ -141,13 +141,16 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             return Err(Miss::NeverSeen(self.host.blocking(nearest).await??).into());
         }
         let run = Run::new(self, asked.first.clone(), &asked.arguments, None);
-        let (reply, question) = if records {
-            attempt.earlier = found.replaced(&self.as_outer()?, attempt.is_refresh);
-            run.on_tape(tape, self.heading(&asked)?, attempt, turn).await?
-        } else {
-            run.alone(false).await?
-        };
-        Ok((reply, Origin::Computed, question))
+        if !records {
+            let (reply, question) = run.alone(false).await?;
+            return Ok((reply, Origin::Computed, question));
+        }
+        attempt.earlier = found.replaced(&self.as_outer()?, attempt.is_refresh);
+        // The caller of a stream will have the items of the new run.
+        if reads && self.class == Class::Observed && self.watcher.is_none() {
+            attempt.unconfirmed = found.matches.iter().map(|it| it.entry.id).collect();
+        }
+        Ok(run.on_tape(tape, self.heading(&asked)?, attempt, turn).await?)
     }
 
     /// The entry that answers the call. One whose nested calls cannot be checked answers only a
@@ -163,7 +166,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         if let Some(first) = own.first() {
             // A second observation would differ, and the recording could then not be replayed.
             let is_own_observation =
-                self.class == Class::Observed && first.entry.recorded_by == Some(outer.copy);
+                self.class == Class::Observed && first.entry.is_of_process(outer.process);
             let is_checked = !has_unchecked_calls(first.entry.inputs.keys())
                 && (is_own_observation || !first.entry.is_doubtful());
             return Ok((is_checked || !asked.may_run).then_some(first));

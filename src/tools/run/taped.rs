@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Returned, Run, warn_of_older_answer};
+use super::{Run, warn_of_older_answer};
 use crate::client::policy::NotTaped;
 use crate::client::warn_user;
 use crate::error::EvalError;
-use crate::tools::tape::{Attempt, Choice, Entry, Heading, Tape};
+use crate::eval::Origin;
+use crate::tools::question::{Answered, Question};
+use crate::tools::tape::{Added, Attempt, Choice, Entry, Heading, Tape};
 use crate::tools::variants::outer;
 
 impl Run {
@@ -19,10 +21,11 @@ impl Run {
         heading: Heading,
         attempt: Attempt,
         turn: Option<OwnedMutexGuard<()>>,
-    ) -> Result<Returned, EvalError> {
+    ) -> Result<Answered, EvalError> {
         self.spawn(async move |run| {
             let _turn = turn;
-            let (reply, question) = run.add_to(Arc::clone(&tape), heading, attempt.clone()).await?;
+            let (reply, origin, question) =
+                run.add_to(Arc::clone(&tape), heading, attempt.clone()).await?;
             // The old answer must not outlive a refresh that has succeeded without being recorded.
             if attempt.is_refresh
                 && question.is_none()
@@ -31,7 +34,7 @@ impl Run {
             {
                 warn_of_older_answer(&run.question, &error);
             }
-            Ok((reply, question))
+            Ok((reply, origin, question))
         })
         .await
     }
@@ -41,18 +44,19 @@ impl Run {
         tape: Arc<Tape>,
         heading: Heading,
         attempt: Attempt,
-    ) -> Result<Returned, EvalError> {
+    ) -> Result<Answered, EvalError> {
         let (reply, mut tracked) = self.call_function().await?;
         self.add_nested_calls(&mut tracked)?;
         let inputs = match self.classify(&reply, &mut tracked) {
             Ok(inputs) => inputs,
             Err(why) => {
                 self.host.report_not_taped(NotTaped::because(why.reason()));
-                return Ok((reply, None));
+                return Ok((reply, Origin::Computed, None));
             }
         };
         let mut question = self.question.extended(inputs)?.with_tools(tracked.tools);
         question.chosen = tracked.chosen;
+        let first = self.question.clone();
         let host = self.host.clone();
         let as_outer = |identity| outer(&self.host, &self.workspace, &self.catalog, identity);
         let outer = self.identity.as_ref().map(as_outer).transpose()?;
@@ -68,16 +72,22 @@ impl Run {
                     tape.add(entry, &attempt, has_choice).map_err(|it| it.to_string())
                 });
             let not_taped = match added {
-                Ok(true) => return (reply, Some(question)),
-                Ok(false) => NotTaped::because("its answer was withdrawn while it ran"),
+                Ok(Added::New) => return Ok((reply, Origin::Computed, Some(question))),
+                Ok(Added::Confirming(old)) => {
+                    let Question { tools, chosen, .. } = question;
+                    let question =
+                        Question { tools, chosen, ..first.extended(old.inputs.clone())? };
+                    return Ok((old.reply.clone(), Origin::Disk, Some(question)));
+                }
+                Ok(Added::Withdrawn) => NotTaped::because("its answer was withdrawn while it ran"),
                 Err(why) => NotTaped { why, is_failure: true },
             };
             let tool = question.request.kind();
             warn_user(&format!("a call of `{tool}` is not on the tape: {}", not_taped.why));
             host.report_not_taped(not_taped);
             // The caller gets the reply in any case, since it may have cost money.
-            (reply, None)
+            Ok((reply, Origin::Computed, None))
         };
-        self.host.blocking(add).await
+        self.host.blocking(add).await?
     }
 }

@@ -11,7 +11,7 @@ use crate::id::Digest;
 use crate::tools::nested::{Chosen, Definition, DefinitionsByName, Outer};
 
 /// The hashes of the definitions that were asked, by name.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::tools) struct Choice(BTreeMap<String, BTreeSet<String>>);
 
 impl Choice {

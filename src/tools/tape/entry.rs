@@ -115,6 +115,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
+#[derive(Clone)]
 pub(in crate::tools) struct Entry {
     /// The line, which is written back unchanged.
     pub(in crate::tools) text: String,
@@ -134,6 +135,10 @@ pub(in crate::tools) struct Entry {
 const DOUBT: &str = "a nested call may have timed out";
 
 impl Entry {
+    pub(in crate::tools) fn is_of_process(&self, process: Option<Digest>) -> bool {
+        self.recorded_by.is_some() && self.recorded_in == process
+    }
+
     /// Whether it, or an answer that it has used, may be the fallback of a timeout.
     pub(in crate::tools) fn is_doubtful(&self) -> bool {
         self.inputs.keys().any(|it| it.kind == RootKind::External && it.name == DOUBT)

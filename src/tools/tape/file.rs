@@ -17,6 +17,7 @@ use super::Entry;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::contents::file_hash;
+use crate::tools::nested::has_unchecked_calls;
 
 const FORMAT_FIELD: &str = "evalmesh_tape";
 const FORMAT: u64 = 1;
@@ -52,6 +53,8 @@ pub(in crate::tools) struct Attempt {
     /// The entries that may answer the same call, as found before the run.
     pub(in crate::tools) earlier: BTreeMap<ContentId, Replaced>,
     pub(in crate::tools) is_refresh: bool,
+    /// Observations that fit the call, if its run turns out to ask the same tools.
+    pub(in crate::tools) unconfirmed: Vec<ContentId>,
     _open: Arc<()>,
 }
 
@@ -66,7 +69,28 @@ pub(in crate::tools) enum Replaced {
     IfAnswerDiffers,
 }
 
+/// What has become of a new entry.
+pub(in crate::tools) enum Added {
+    /// It is on the tape, or that of a later run is.
+    New,
+    /// Its run has shown that this earlier observation is the answer. Other entries may have used
+    /// that, so it stays.
+    Confirming(Arc<Entry>),
+    /// Its call was forgotten during the run.
+    Withdrawn,
+}
+
 impl Attempt {
+    fn confirms(&self, old: &Entry, new: &Entry) -> bool {
+        let is_checked = |it: &Entry| !has_unchecked_calls(it.inputs.keys());
+        let has_same_tools = old.choice == new.choice && is_checked(old) && is_checked(new);
+        self.unconfirmed.contains(&old.id)
+            && !old.is_doubtful()
+            && !old.choice.has_namesakes()
+            && old.reply.answer() != new.reply.answer()
+            && (old.id == new.id || (has_same_tools && old.has_seen_same(new)))
+    }
+
     fn replaces(&self, old: &Entry, new: &Entry) -> bool {
         let has_same_tools = || !old.choice.differs_from(&new.choice);
         let differs = || old.reply.answer() != new.reply.answer();
@@ -75,9 +99,7 @@ impl Attempt {
             return old.id == new.id;
         }
         // That of another process is taken for an earlier run of this very copy.
-        let may_have_other_roles = old.choice.has_namesakes()
-            && old.recorded_by.is_some()
-            && old.recorded_in == new.recorded_in;
+        let may_have_other_roles = old.choice.has_namesakes() && old.is_of_process(new.recorded_in);
         let is_earlier = self.earlier.get(&old.id).is_some_and(|replaced| match replaced {
             Replaced::Always => true,
             Replaced::IfSameTools => has_same_tools() && !may_have_other_roles,
@@ -221,7 +243,14 @@ impl Tape {
             lock(&self.runs).clear();
         }
         let began = self.next_number();
-        Attempt { call, began, earlier: BTreeMap::new(), is_refresh, _open: Arc::clone(&open) }
+        Attempt {
+            call,
+            began,
+            earlier: BTreeMap::new(),
+            unconfirmed: Vec::new(),
+            is_refresh,
+            _open: Arc::clone(&open),
+        }
     }
 
     fn next_number(&self) -> u64 {
@@ -251,13 +280,12 @@ impl Tape {
 
     /// Adds an entry. Of overlapping runs, the one that has begun later stays. With `has_choice`,
     /// other copies of the tool may have asked other inner tools, so their entries stay too.
-    /// Returns `false` if the call was forgotten during the run.
     pub(in crate::tools) fn add(
         &self,
         entry: Entry,
         attempt: &Attempt,
         has_choice: bool,
-    ) -> Result<bool, EvalError> {
+    ) -> Result<Added, EvalError> {
         self.change(|entries| {
             let mut runs = lock(&self.runs);
             let rival_run = |other: &Entry| {
@@ -269,14 +297,20 @@ impl Tape {
                 (is_rival || other.has_same_calls(&entry)).then_some(run)
             };
             if lock(&self.forgotten).get(&attempt.call).is_some_and(|at| *at > attempt.began) {
-                return false;
+                return Added::Withdrawn;
+            }
+            if let Some(old) = entries.iter_mut().find(|it| attempt.confirms(it, &entry)) {
+                let confirmed = Arc::make_mut(old);
+                confirmed.recorded_by = entry.recorded_by;
+                confirmed.recorded_in = entry.recorded_in;
+                return Added::Confirming(Arc::clone(old));
             }
             if entries.iter().filter_map(|it| rival_run(it)).all(|run| run.start < attempt.began) {
                 entries.retain(|old| !attempt.replaces(old, &entry) && rival_run(old).is_none());
                 runs.insert(entry.id, attempt.began..self.next_number());
                 entries.push(Arc::new(entry));
             }
-            true
+            Added::New
         })
     }
 

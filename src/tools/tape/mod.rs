@@ -10,4 +10,4 @@ pub(super) mod nearest;
 
 pub(super) use self::choice::Choice;
 pub(super) use self::entry::{Entry, Heading};
-pub(super) use self::file::{Attempt, Replaced, Tape};
+pub(super) use self::file::{Added, Attempt, Replaced, Tape};
