@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::Channel;
 use super::limits::CHUNK_BYTES;
 use super::protocol::Piece;
+use crate::record::LOCAL_EVALUATOR;
 use crate::reply::{OutputFile, Payload, Reply};
 
 /// The channel, length and time of each chunk. It may end before the output does.
@@ -51,10 +52,15 @@ pub(crate) fn items_of(reply: &Reply) -> Option<Vec<Piece>> {
     fn decode<T: DeserializeOwned>(payload: &Payload) -> Option<Vec<T>> {
         postcard::from_bytes(payload.bytes()?).ok()
     }
-    // A program may write a file of any name, but its evaluator is named.
+    // A program may write a file of any name, but its evaluator is named. The mark of a local
+    // answer hides that name, and only a tool has a time for each item.
+    let is_local = reply.facts.evaluator == LOCAL_EVALUATOR;
     let file = reply.files.iter().find(|file| file.path.as_str() == ITEMS_FILE);
-    let items = decode(&file.filter(|_| reply.facts.evaluator.is_empty())?.data)?;
+    let items = decode(&file.filter(|_| is_local || reply.facts.evaluator.is_empty())?.data)?;
     let times = reply.stderr.as_ref().and_then(decode).unwrap_or_default();
+    if is_local && (items.is_empty() || times.len() != items.len()) {
+        return None;
+    }
     let times = times.into_iter().chain(std::iter::repeat(reply.facts.duration));
     let pairs = items.into_iter().zip(times);
     Some(pairs.map(|(data, at)| Piece { channel: Channel::Item, at, data }).collect())
