@@ -13,7 +13,7 @@ use smol_str::SmolStr;
 use crate::eval::Origin;
 use crate::fabric::Time;
 use crate::id::ContentId;
-use crate::request::{Class, Engine, Request};
+use crate::request::{Accept, Class, Engine, Request};
 use crate::sim::NodeIndex;
 use crate::sim::clock::Clock;
 use crate::sim::event::nanos;
@@ -224,7 +224,10 @@ impl simulated::Process for Context {
                 (Kind::Ask { id, class: it.class.clone(), is_tool: is_tool(it) }, name(it))
             }
             Operation::Evaluation(id, it) => {
-                (Kind::Evaluation { id, class: it.class.clone(), is_tool: is_tool(it) }, name(it))
+                // Callers with different trust share only what costs money. Effects may overlap.
+                let is_wary = is_tool(it) && matches!(it.options.accept, Some(Accept::Only(_)));
+                let class = if is_wary { Class::Effectful } else { it.class.clone() };
+                (Kind::Evaluation { id, class, is_tool: is_tool(it) }, name(it))
             }
             Operation::Record(id) => (Kind::Record(id), SmolStr::default()),
         };

@@ -103,3 +103,24 @@ fn a_wary_caller_does_not_start_the_function_of_one_who_waits() {
         }
     });
 }
+
+#[test]
+fn nested_callers_with_different_trust_share_a_payment() {
+    async fn slow(_: Call, (): ()) -> Result<usize, ToolError> {
+        tokio::time::sleep(SECOND).await;
+        Ok(7)
+    }
+    for is_paid in [true, false] {
+        sim::fleet(2).seeds(2).run(async |fleet| {
+            let agent = fleet.spawn(0, move |node: Host| async move {
+                let model = node.tool("model", 1, slow);
+                let model = if is_paid { model.observed() } else { model.pure() };
+                let trusting = around(&node, model);
+                let wary = trusting.sample(1).accept(own());
+                futures::try_join!(trusting.call(&()), wary.call(&())).expect("answers");
+            });
+            agent.join().await;
+            assert!(fleet.evaluations("model") <= if is_paid { 1 } else { 2 });
+        });
+    }
+}

@@ -144,9 +144,8 @@ impl Fabric {
         let flight = &self.flights[&flight_id];
         let is_paying =
             |other: &Flight| other.is_paid() && matches!(other.compute, Compute::Running(_));
-        // Nothing would detect it if that run were waiting for a nested caller.
-        !flight.waiters.values().any(|waiter| waiter.is_nested)
-            && self.flights_of(flight.question_id).any(|other| is_paying(&self.flights[&other]))
+        // A nested caller may wait too: circles are found by question, whatever its flights.
+        self.flights_of(flight.question_id).any(|other| is_paying(&self.flights[&other]))
     }
 
     /// Keeps a poll open until its next repetition.
