@@ -180,9 +180,11 @@ class Since490660e6(SinceC804c23):
                 for program, before in outputs.items():
                     with self.subTest(program=program, place=place):
                         self.assertEqual(self.mesh.program(program, place, "replay"), before)
-            # A run that may record uses the old tape too.
+            # A run that may record uses the old tape too, except for the entry that does not say
+            # how its inner tool was defined.
+            first, *rest = self.expected["programs"]["tape"]["tools.py"]
             self.assertEqual(self.mesh.program("tools.py", "tape", "normal"),
-                             self.expected["programs"]["tape"]["tools.py"])
+                             [first, "ran look", *rest])
 
             # The answers still know their inputs.
             (self.mesh.project / "input").write_text("another line\n")

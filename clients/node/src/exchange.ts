@@ -319,13 +319,14 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    const isRefresh = this.isMemoised && this.question.policy === "write-only";
-    if (isRefresh && this.#hasGivenUp) {
+    if (!this.isMemoised || this.question.policy !== "write-only") return answer;
+    try {
       // The node takes that for a failed refresh, and keeps the old answer.
-      await this.#forget().catch((error: unknown) => {
-        const { name } = this.#tool;
-        warnOnce(`an older answer of \`${name}\` may outlive its refresh: ${messageOf(error)}`);
-      });
+      if (this.#hasGivenUp) await this.#forget();
+      await this.#forgetFormer();
+    } catch (error) {
+      const { name } = this.#tool;
+      warnOnce(`an older answer of \`${name}\` may outlive its refresh: ${messageOf(error)}`);
     }
     return answer;
   }
@@ -373,8 +374,12 @@ export class Exchange {
     }
     this.#parent = undefined;
     const hasForgotten = await this.#forget();
+    return (await this.#forgetFormer()) || hasForgotten;
+  }
+
+  async #forgetFormer(): Promise<boolean> {
     this.#former = this.question.former();
-    return (this.#former !== undefined && (await this.#forget())) || hasForgotten;
+    return this.#former !== undefined && (await this.#forget());
   }
 
   async #forget(): Promise<boolean> {

@@ -70,7 +70,10 @@ export class Question {
     const tape = this.#tape;
     if (!isMemoised || isShared) return undefined;
     if (!(tape ? toolsOn(tape).has(name) : process.env.EVALMESH_OLD_ANSWERS)) return undefined;
-    return this.#with(identity.former, key ? [key.json] : [], { policy: "replay", tape });
+    // Only a replay may use an entry whose nested calls cannot be checked.
+    const mayRun = tape && this.policy !== "replay" && this.policy !== "once";
+    const policy = mayRun ? "read-only" : "replay";
+    return this.#with(identity.former, key ? [key.json] : [], { policy, tape });
   }
 
   /** Throws if the caller may have changed the arguments. */

@@ -312,4 +312,8 @@ test("answers of version 0.1 are used from tapes, and from the node on request",
   process.env.EVALMESH_OLD_ANSWERS = "1";
   deepEqual([await present(), await present.forget()], [2, true]);
   deepEqual([await present(), await present()], [3, 3]);
+
+  equal(await present.options({ tape: "old.jsonl", policy: "write-only" })(), 4);
+  await rejects(former.options({ tape: "old.jsonl", policy: "replay" })(), { kind: "missing" });
+  equal(await present.options({ tape: "old.jsonl", policy: "replay" })(), 4);
 });

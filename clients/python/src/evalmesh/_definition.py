@@ -350,7 +350,9 @@ class Definition:
         is_ambiguous = former["identity"] == body["identity"]
         if is_ambiguous and body.get("policy") not in ("replay", "once"):
             return None
-        return former | {"policy": "replay"}
+        # Only a replay may use an entry whose nested calls cannot be checked.
+        may_run = body.get("tape") and body.get("policy") not in ("replay", "once")
+        return former | {"policy": "read-only" if may_run else "replay"}
 
     def _warn_of_unfollowed(self, names: list[str]) -> None:
         if names and not self.identity.given.has_key:

@@ -590,20 +590,27 @@ class Exchange:
             self._parent.pending.calls.discard(self)
             self._parent.pending.doubt = f"it forgets an answer of `{self.tool.name}`"
         self._parent = None
-        has_forgotten = await self._forget()
-        if former := self._former_request():
-            self.request = former
-            has_forgotten |= await self._forget()
-        return has_forgotten
+        return await self._forget() | await self._forget_former()
+
+    async def _forget_former(self) -> bool:
+        if not (former := self._former_request()):
+            return False
+        request, self.request = self.request, former
+        try:
+            return await self._forget()
+        finally:
+            self.request = request
 
     async def _forget_replaced(self) -> None:
-        """The node takes a refresh that was given up for a failed one, and keeps the old answer."""
-        is_refresh = self.is_memoised and self._policy == "write-only"
-        if is_refresh and self._has_given_up:
-            try:
+        if not self.is_memoised or self._policy != "write-only":
+            return
+        try:
+            if self._has_given_up:
+                # The node takes that for a failed refresh, and keeps the old answer.
                 await self._forget()
-            except Error as error:
-                warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")
+            await self._forget_former()
+        except Error as error:
+            warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")
 
     async def _forget(self) -> bool:
         while True:
