@@ -202,3 +202,20 @@ def test_a_run_that_asks_the_same_model_keeps_the_earlier_observation():
     for text in ("first", "second"):
         assert python(TEAMS.format("normal", text) + "print(team(a, a)())") == "aafirst\n"
     assert python(TEAMS.format("normal", "third") + "print(team(b, b)())") == "bbthird\n"
+
+
+def test_a_stream_that_stays_on_its_machine_keeps_its_items():
+    @tool(observed=True, version=1, key=None, accept="own")
+    def wary():
+        return "answer"
+
+    @tool(observed=True, version=1, key=None)
+    def tells():
+        yield wary()
+
+    assert [list(tells()), list(tells())] == [["answer"]] * 2
+
+
+def test_equal_copies_that_take_turns_on_a_tape_run_once_each():
+    turns = "print(sum(it.answer().origin == 'computed' for it in [team(a, a), team(a, a)] * 3))"
+    assert python(TEAMS.format("normal", "") + turns) == "2\n"

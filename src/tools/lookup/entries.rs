@@ -23,7 +23,8 @@ use crate::record::RootKind;
 use crate::tools::call::command;
 use crate::tools::miss::label;
 use crate::tools::nested::{Chosen, DefinitionsByName, Outer, has_unchecked_calls, is_answer};
-use crate::tools::tape::{Entry, Replaced, nearest};
+use crate::tools::question::Question;
+use crate::tools::tape::{Choice, Entry, Replaced, Unconfirmed, nearest};
 use crate::tools::{Nearest, Tool};
 
 /// The value of an API key that is missing for a replay. The SDKs refuse to start without one.
@@ -42,11 +43,32 @@ pub(super) struct Match {
 impl Match {
     /// Whether another copy of the tool has recorded it, and may have captured other inner tools.
     pub(super) fn is_of_other_copy(&self, outer: &Outer<'_>) -> bool {
-        self.has_choice(outer) && self.entry.recorded_by != Some(outer.copy)
+        self.has_choice(outer) && !self.entry.recorded_by.contains(&outer.copy)
     }
 
     fn has_choice(&self, outer: &Outer<'_>) -> bool {
         self.tools.values().any(|definitions| definitions.is_ambiguous(outer))
+    }
+
+    /// Its full question.
+    pub(super) fn question(
+        &self,
+        first: &Question,
+        outer: &Outer<'_>,
+    ) -> Result<Question, EvalError> {
+        let question = first.extended(self.entry.inputs.clone())?.with_tools(self.tools.clone());
+        Ok(Question { chosen: self.chosen(outer).unwrap_or_default(), ..question })
+    }
+
+    pub(super) fn unconfirmed(
+        &self,
+        first: &Question,
+        outer: &Outer<'_>,
+    ) -> Result<Unconfirmed, EvalError> {
+        let question = self.question(first, outer)?;
+        let mut chosen = question.chosen.clone();
+        chosen.retain(|(name, _)| self.tools.get(name).is_some_and(|it| it.is_ambiguous(outer)));
+        Ok(Unconfirmed { question, ambiguous: Choice::new(&chosen, outer) })
     }
 
     /// The tools that it has asked, if they all still exist.

@@ -119,11 +119,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // The caller whose turn it was may have recorded the answer.
             found = find().await?;
         }
-        if reads && let Some(hit @ Match { entry, tools }) = self.hit_among(&found, &asked)? {
-            let mut question =
-                asked.first.extended(entry.inputs.clone())?.with_tools(tools.clone());
-            question.chosen = hit.chosen(&self.as_outer()?).unwrap_or_default();
-            return Ok((entry.reply.clone(), Origin::Disk, Some(question)));
+        if reads && let Some(hit) = self.hit_among(&found, &asked)? {
+            let question = hit.question(&asked.first, &self.as_outer()?)?;
+            return Ok((hit.entry.reply.clone(), Origin::Disk, Some(question)));
         }
         if !plan.runs {
             if let Some(Match { entry, .. }) = found.matches.first().filter(|_| reads) {
@@ -148,7 +146,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         attempt.earlier = found.replaced(&self.as_outer()?, attempt.is_refresh);
         // The caller of a stream will have the items of the new run.
         if reads && self.class == Class::Observed && self.watcher.is_none() {
-            attempt.unconfirmed = found.matches.iter().map(|it| it.entry.id).collect();
+            for other in &found.matches {
+                let unconfirmed = other.unconfirmed(&asked.first, &self.as_outer()?)?;
+                attempt.unconfirmed.insert(other.entry.id, unconfirmed);
+            }
         }
         Ok(run.on_tape(tape, self.heading(&asked)?, attempt, turn).await?)
     }

@@ -9,7 +9,7 @@ use crate::client::policy::NotTaped;
 use crate::client::warn_user;
 use crate::error::EvalError;
 use crate::eval::Origin;
-use crate::tools::question::{Answered, Question};
+use crate::tools::question::Answered;
 use crate::tools::tape::{Added, Attempt, Choice, Entry, Heading, Tape};
 use crate::tools::variants::outer;
 
@@ -56,11 +56,10 @@ impl Run {
         };
         let mut question = self.question.extended(inputs)?.with_tools(tracked.tools);
         question.chosen = tracked.chosen;
-        let first = self.question.clone();
         let host = self.host.clone();
         let as_outer = |identity| outer(&self.host, &self.workspace, &self.catalog, identity);
         let outer = self.identity.as_ref().map(as_outer).transpose()?;
-        let recorded_by = outer.as_ref().map(|it| it.copy);
+        let recorded_by = outer.iter().map(|it| it.copy).collect();
         let recorded_in = outer.as_ref().and_then(|it| it.process);
         let choice = outer.as_ref().map(|it| Choice::new(&question.chosen, it)).unwrap_or_default();
         let has_choice =
@@ -74,10 +73,8 @@ impl Run {
             let not_taped = match added {
                 Ok(Added::New) => return Ok((reply, Origin::Computed, Some(question))),
                 Ok(Added::Confirming(old)) => {
-                    let Question { tools, chosen, .. } = question;
-                    let question =
-                        Question { tools, chosen, ..first.extended(old.inputs.clone())? };
-                    return Ok((old.reply.clone(), Origin::Disk, Some(question)));
+                    let question = attempt.unconfirmed.get(&old.id).map(|it| it.question.clone());
+                    return Ok((old.reply.clone(), Origin::Disk, question));
                 }
                 Ok(Added::Withdrawn) => NotTaped::because("its answer was withdrawn while it ran"),
                 Err(why) => NotTaped { why, is_failure: true },

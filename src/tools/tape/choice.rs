@@ -45,6 +45,11 @@ impl Choice {
         self.0.iter().any(|(name, own)| other.0.get(name).is_some_and(|it| it != own))
     }
 
+    /// Whether it has asked the same tools under all names of `part`.
+    pub(super) fn includes(&self, part: &Self) -> bool {
+        part.0.iter().all(|(name, hashes)| self.0.get(name) == Some(hashes))
+    }
+
     /// Whether it has several tools of one name. A copy may have given them other roles.
     pub(in crate::tools) fn has_namesakes(&self) -> bool {
         self.0.values().any(|hashes| hashes.len() > 1)

@@ -125,18 +125,28 @@ pub(in crate::tools) struct Entry {
     pub(in crate::tools) inputs: Fingerprints,
     pub(in crate::tools) choice: Choice,
     pub(in crate::tools) reply: Reply,
-    /// The copy of the tool that has recorded it, if this process has. It is not in the file.
-    pub(in crate::tools) recorded_by: Option<Digest>,
-    /// The process of that copy; see `Outer::process`.
+    /// The copies of the tool whose runs have led to it, the last one first. It is not in the file.
+    pub(in crate::tools) recorded_by: Vec<Digest>,
+    /// The process of that last copy; see `Outer::process`.
     pub(in crate::tools) recorded_in: Option<Digest>,
 }
 
 /// The variable that a client reads if it cannot tell a timeout from a sleep.
 const DOUBT: &str = "a nested call may have timed out";
 
+/// A tool that is defined for each request has ever new copies.
+const MAX_COPIES: usize = 64;
+
 impl Entry {
+    /// The same entry, after the run of `other` has led to it too.
+    pub(super) fn confirmed_by(&self, other: &Self) -> Self {
+        let copies = other.recorded_by.iter().chain(&self.recorded_by);
+        let recorded_by = copies.take(MAX_COPIES).copied().collect();
+        Self { recorded_by, recorded_in: other.recorded_in, ..self.clone() }
+    }
+
     pub(in crate::tools) fn is_of_process(&self, process: Option<Digest>) -> bool {
-        self.recorded_by.is_some() && self.recorded_in == process
+        !self.recorded_by.is_empty() && self.recorded_in == process
     }
 
     /// Whether it, or an answer that it has used, may be the fallback of a timeout.
@@ -217,7 +227,7 @@ impl Entry {
             inputs: line.inputs.into_iter().map(input).collect::<Result<_, _>>()?,
             choice: line.asked,
             reply,
-            recorded_by: None,
+            recorded_by: Vec::new(),
             recorded_in: None,
         })
     }

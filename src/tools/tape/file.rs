@@ -13,11 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::Entry;
+use super::{Added, Attempt, Entry};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::contents::file_hash;
-use crate::tools::nested::has_unchecked_calls;
 
 const FORMAT_FIELD: &str = "evalmesh_tape";
 const FORMAT: u64 = 1;
@@ -42,71 +41,6 @@ pub(in crate::tools) struct Tape {
     forgotten: Mutex<BTreeMap<ContentId, u64>>,
     /// When the runs of the entries that this process has added began and ended.
     runs: Mutex<BTreeMap<ContentId, Range<u64>>>,
-}
-
-/// A run whose reply is to go on a tape.
-#[derive(Clone)]
-pub(in crate::tools) struct Attempt {
-    /// Its first question.
-    call: ContentId,
-    began: u64,
-    /// The entries that may answer the same call, as found before the run.
-    pub(in crate::tools) earlier: BTreeMap<ContentId, Replaced>,
-    pub(in crate::tools) is_refresh: bool,
-    /// Observations that fit the call, if its run turns out to ask the same tools.
-    pub(in crate::tools) unconfirmed: Vec<ContentId>,
-    _open: Arc<()>,
-}
-
-/// When a new entry takes the place of an earlier one. Those of other copies of its tool stay, so
-/// that a replay sees whether the copies disagree.
-#[derive(Clone, Copy)]
-pub(in crate::tools) enum Replaced {
-    Always,
-    /// It may be of another copy.
-    IfSameTools,
-    /// It was recorded while other tools existed, and may still serve a caller that has those.
-    IfAnswerDiffers,
-}
-
-/// What has become of a new entry.
-pub(in crate::tools) enum Added {
-    /// It is on the tape, or that of a later run is.
-    New,
-    /// Its run has shown that this earlier observation is the answer. Other entries may have used
-    /// that, so it stays.
-    Confirming(Arc<Entry>),
-    /// Its call was forgotten during the run.
-    Withdrawn,
-}
-
-impl Attempt {
-    fn confirms(&self, old: &Entry, new: &Entry) -> bool {
-        let is_checked = |it: &Entry| !has_unchecked_calls(it.inputs.keys());
-        let has_same_tools = old.choice == new.choice && is_checked(old) && is_checked(new);
-        self.unconfirmed.contains(&old.id)
-            && !old.is_doubtful()
-            && !old.choice.has_namesakes()
-            && old.reply.answer() != new.reply.answer()
-            && (old.id == new.id || (has_same_tools && old.has_seen_same(new)))
-    }
-
-    fn replaces(&self, old: &Entry, new: &Entry) -> bool {
-        let has_same_tools = || !old.choice.differs_from(&new.choice);
-        let differs = || old.reply.answer() != new.reply.answer();
-        if !self.is_refresh && !differs() {
-            // The entries of outer tools may name it.
-            return old.id == new.id;
-        }
-        // That of another process is taken for an earlier run of this very copy.
-        let may_have_other_roles = old.choice.has_namesakes() && old.is_of_process(new.recorded_in);
-        let is_earlier = self.earlier.get(&old.id).is_some_and(|replaced| match replaced {
-            Replaced::Always => true,
-            Replaced::IfSameTools => has_same_tools() && !may_have_other_roles,
-            Replaced::IfAnswerDiffers => has_same_tools() && differs(),
-        });
-        is_earlier || old.id == new.id || (self.is_refresh && old.has_same_calls(new) && differs())
-    }
 }
 
 /// A nested call that waits for its turn, and so holds up its callers.
@@ -247,7 +181,7 @@ impl Tape {
             call,
             began,
             earlier: BTreeMap::new(),
-            unconfirmed: Vec::new(),
+            unconfirmed: BTreeMap::new(),
             is_refresh,
             _open: Arc::clone(&open),
         }
@@ -291,7 +225,7 @@ impl Tape {
             let rival_run = |other: &Entry| {
                 let run = runs.get(&other.id).filter(|run| run.end > attempt.began)?;
                 let is_same_tool = !has_choice
-                    || other.recorded_by == entry.recorded_by
+                    || entry.recorded_by.iter().all(|it| other.recorded_by.contains(it))
                     || (other.choice == entry.choice && !entry.choice.has_namesakes());
                 let is_rival = is_same_tool && other.may_answer_like(&entry);
                 (is_rival || other.has_same_calls(&entry)).then_some(run)
@@ -300,15 +234,15 @@ impl Tape {
                 return Added::Withdrawn;
             }
             if let Some(old) = entries.iter_mut().find(|it| attempt.confirms(it, &entry)) {
-                let confirmed = Arc::make_mut(old);
-                confirmed.recorded_by = entry.recorded_by;
-                confirmed.recorded_in = entry.recorded_in;
+                *old = Arc::new(old.confirmed_by(&entry));
                 return Added::Confirming(Arc::clone(old));
             }
             if entries.iter().filter_map(|it| rival_run(it)).all(|run| run.start < attempt.began) {
+                let equal = entries.iter().find(|old| old.text == entry.text);
+                let equal = equal.map(|old| old.confirmed_by(&entry));
                 entries.retain(|old| !attempt.replaces(old, &entry) && rival_run(old).is_none());
                 runs.insert(entry.id, attempt.began..self.next_number());
-                entries.push(Arc::new(entry));
+                entries.push(Arc::new(equal.unwrap_or(entry)));
             }
             Added::New
         })

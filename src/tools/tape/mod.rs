@@ -3,11 +3,13 @@
 //! A tape has one [`Entry`] for each answer. `file` reads and writes tapes, and `nearest` explains
 //! a miss. The lookup is in `lookup/taped.rs`.
 
+mod attempt;
 mod choice;
 mod entry;
 mod file;
 pub(super) mod nearest;
 
+pub(super) use self::attempt::{Added, Attempt, Replaced, Unconfirmed};
 pub(super) use self::choice::Choice;
 pub(super) use self::entry::{Entry, Heading};
-pub(super) use self::file::{Added, Attempt, Replaced, Tape};
+pub(super) use self::file::Tape;
