@@ -2,7 +2,7 @@
 
 use evalmesh::request::Accept;
 use evalmesh::sim::{self, Fleet};
-use evalmesh::{Call, Host, Tool, ToolError};
+use evalmesh::{Call, Host, Tool, ToolError, ToolFailure};
 
 use super::SECOND;
 
@@ -123,4 +123,34 @@ fn nested_callers_with_different_trust_share_a_payment() {
             assert!(fleet.evaluations("model") <= if is_paid { 1 } else { 2 });
         });
     }
+}
+
+#[test]
+fn waiting_for_a_payer_with_other_trust_neither_pays_nor_fails_a_lookup() {
+    async fn model(_: Call, millis: u32) -> Result<(), ToolError> {
+        tokio::time::sleep(SECOND + SECOND / 1000 * millis).await;
+        Ok(())
+    }
+    sim::fleet(1).seeds(2).run(async |fleet| {
+        let agent = fleet.spawn(0, |node: Host| async move {
+            let model = node.tool("model", 1, model).observed();
+            let wary = model.accept(own());
+            // Some of these runs are being recorded just when the waiter looks.
+            for millis in 0..250 {
+                let later = async {
+                    tokio::time::sleep(SECOND / 4).await;
+                    model.call(&millis).await
+                };
+                let looking = async {
+                    tokio::time::sleep(SECOND / 2).await;
+                    model.lookup(&millis).await
+                };
+                let (first, second, looked) = tokio::join!(wary.call(&millis), later, looking);
+                first.and(second).expect("answers");
+                assert!(!matches!(looked, Err(ToolFailure::Node(_))), "{looked:?}");
+            }
+        });
+        agent.join().await;
+        assert_eq!(fleet.evaluations("model"), 250);
+    });
 }

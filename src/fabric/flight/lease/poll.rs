@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::LeaseOutcome;
-use crate::error::EvalError;
+use crate::error::{EvalError, NotHeld};
 use crate::fabric::absent::PAID_PATIENCE;
 use crate::fabric::flight::ask::AskKind;
 use crate::fabric::flight::waiter::Waiter;
@@ -123,8 +123,17 @@ impl Fabric {
         }
         if has_waited_here {
             // The callers take this for an abandoned claim, ask again, and find that run's answer.
+            // Those that only look know no claims, and miss as they would have without the wait.
+            let id = self.flights[&flight_id].question_id;
+            let miss = EvalError::NotHeld { id, why: NotHeld::NeverSeen };
             self.end_poll(step, flight_id);
-            return self.resolve_waiters(step, flight_id, |_| Some(Err(EvalError::Cancelled)));
+            return self.resolve_waiters(step, flight_id, |waiter| {
+                Some(Err(if waiter.accepts_computed() {
+                    EvalError::Cancelled
+                } else {
+                    miss.clone()
+                }))
+            });
         }
         let awaited = self.awaited_by_poll(step.now, &self.flights[&flight_id]);
         if !awaited.is_empty() && !is_late {
@@ -142,8 +151,10 @@ impl Fabric {
     /// other members. All callers accept what their own node computes.
     fn has_local_payer(&self, flight_id: FlightId) -> bool {
         let flight = &self.flights[&flight_id];
-        let is_paying =
-            |other: &Flight| other.is_paid() && matches!(other.compute, Compute::Running(_));
+        let is_paying = |other: &Flight| {
+            other.is_paid()
+                && matches!(other.compute, Compute::Running(_) | Compute::Recording { .. })
+        };
         // A nested caller may wait too: circles are found by question, whatever its flights.
         self.flights_of(flight.question_id).any(|other| is_paying(&self.flights[&other]))
     }
