@@ -185,6 +185,10 @@ class Since490660e6(SinceC804c23):
             first, *rest = self.expected["programs"]["tape"]["tools.py"]
             self.assertEqual(self.mesh.program("tools.py", "tape", "normal"),
                              [first, "ran look", *rest])
+            self.mesh.program("tools.mjs", "tape", "normal")
+            for program in ["tools.py", "tools.mjs"]:
+                self.assertEqual(self.mesh.program(program, "tape", "normal"),
+                                 self.expected["programs"]["tape"][program])
 
             # The answers still know their inputs.
             (self.mesh.project / "input").write_text("another line\n")

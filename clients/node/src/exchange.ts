@@ -59,6 +59,7 @@ export class Exchange {
   readonly #tape?: string;
   /** The request with the key of version 0.1, while that is the one to send. */
   #former?: string;
+  #isFormerNested = false;
   #parent?: Exchange;
   readonly #inherited: Options = {};
   #made?: Made;
@@ -173,6 +174,8 @@ export class Exchange {
 
   /** Returns a cached item. Without one, `answer` is set, or else the function must run. */
   async lookUp(): Promise<Found> {
+    const isRecording = this.isTaped && (this.question.policy ?? "normal") === "normal";
+    if (isRecording && this.#parent?.claimId && !this.#response) await this.#takeFormerKey();
     let found: Found;
     try {
       found = await this.#lookUp(MAX_RETRIES);
@@ -188,8 +191,18 @@ export class Exchange {
     return found;
   }
 
+  /** If that has an entry, the nested call asks for it, so that its caller can be recorded. */
+  async #takeFormerKey(): Promise<void> {
+    await this.#lookUpFormer(true);
+    this.#isFormerNested = this.#former !== undefined;
+    this.#hangUp();
+    this.answer = undefined;
+    this.delivered.items = [];
+    this.delivered.rewind();
+  }
+
   /** Like `lookUp`, with the key of version 0.1. A miss keeps the claim. */
-  async #lookUpFormer(): Promise<Found> {
+  async #lookUpFormer(isTrial = false): Promise<Found> {
     const request = this.#former ? undefined : this.question.former();
     if (!request || this.delivered.items.length > 0) return undefined;
     const response = this.#response;
@@ -213,7 +226,7 @@ export class Exchange {
     if (!this.#former) return undefined;
 
     response?.close();
-    if (this.#parent) {
+    if (this.#parent && !isTrial) {
       this.#parent.#isVolatile = true;
       if (this.#parent.#claim) warnOfFormer(this.#tool, this.#parent.#tool);
     }
@@ -444,7 +457,7 @@ export class Exchange {
     const isTaped = this.isTaped;
     const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
     // A nested call that misses under replay would keep the outer one from being cached.
-    const outer = isResumed || this.#former ? undefined : this.#parent;
+    const outer = isResumed || (this.#former && !this.#isFormerNested) ? undefined : this.#parent;
     const parent = outer && outer.#claim?.id;
     const isNested = outer && (parent !== undefined || outer.#isLost);
     const nested = isNested ? asNested(tool, outer.#tool, outer, outer.isTaped) : {};

@@ -235,6 +235,9 @@ class Exchange:
         """Returns a cached item. Without one, `answer` is set, or else the function must run."""
         if self._parent:
             await self._parent._depend_on_call(self)
+            is_recording = self._is_taped() and self._policy in (None, "normal")
+            if is_recording and self._parent._claim and not self._response:
+                await self._take_former_key()
         try:
             items = await self._look_up_fitting()
         except Missing:
@@ -288,6 +291,17 @@ class Exchange:
         if self._is_former or not _former.is_wanted(self.tool.name, self._tape()):
             return None
         return self.tool.former_request(self.request)
+
+    async def _take_former_key(self) -> None:
+        """If that has an entry, the nested call asks for it, so that its caller can be recorded."""
+        parent, self._parent = self._parent, None
+        try:
+            await self._look_up_former()
+        finally:
+            self._parent = parent
+        self._hang_up()
+        self.answer = None
+        self._delivered.items = []
 
     async def _look_up_former(self) -> list[Any] | None:
         """Like `look_up`, with the key of version 0.1. A miss is `None`, and keeps the claim."""
