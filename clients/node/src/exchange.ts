@@ -174,8 +174,7 @@ export class Exchange {
 
   /** Returns a cached item. Without one, `answer` is set, or else the function must run. */
   async lookUp(): Promise<Found> {
-    const isRecording = this.isTaped && (this.question.policy ?? "normal") === "normal";
-    if (isRecording && this.#parent?.claimId && !this.#response) await this.#takeFormerKey();
+    if (this.isTaped && this.#parent?.claimId && !this.#response) await this.#takeFormerKey();
     let found: Found;
     try {
       found = await this.#lookUp(MAX_RETRIES);
@@ -191,18 +190,29 @@ export class Exchange {
     return found;
   }
 
-  /** If that has an entry, the nested call asks for it, so that its caller can be recorded. */
+  /** A nested call asks for an entry of 0.1 at once, since a miss would spoil its caller. */
   async #takeFormerKey(): Promise<void> {
-    await this.#lookUpFormer(true);
-    this.#isFormerNested = this.#former !== undefined;
-    this.#hangUp();
-    this.answer = undefined;
-    this.delivered.items = [];
-    this.delivered.rewind();
+    const { policy, readOnly } = this.question;
+    const former = this.question.former(true);
+    if (!former || this.#former || policy === "write-only" || policy === "disabled") return;
+    this.#isFormerNested = (await this.#hasEntry(former)) && !(await this.#hasEntry(readOnly));
+    if (this.#isFormerNested) this.#former = this.question.former();
+  }
+
+  async #hasEntry(request: string): Promise<boolean> {
+    this.#former = request;
+    try {
+      return ((await this.#lookUp(MAX_RETRIES)) ?? this.answer) !== undefined;
+    } finally {
+      this.#hangUp();
+      this.#former = this.answer = undefined;
+      this.delivered.items = [];
+      this.delivered.rewind();
+    }
   }
 
   /** Like `lookUp`, with the key of version 0.1. A miss keeps the claim. */
-  async #lookUpFormer(isTrial = false): Promise<Found> {
+  async #lookUpFormer(): Promise<Found> {
     const request = this.#former ? undefined : this.question.former();
     if (!request || this.delivered.items.length > 0) return undefined;
     const response = this.#response;
@@ -226,7 +236,7 @@ export class Exchange {
     if (!this.#former) return undefined;
 
     response?.close();
-    if (this.#parent && !isTrial) {
+    if (this.#parent) {
       this.#parent.#isVolatile = true;
       if (this.#parent.#claim) warnOfFormer(this.#tool, this.#parent.#tool);
     }
@@ -332,7 +342,8 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    if (!this.isMemoised || this.question.policy !== "write-only") return answer;
+    const isNewEntry = this.isTaped && answer.id !== null;
+    if (!this.isMemoised || !(isNewEntry || this.question.policy === "write-only")) return answer;
     try {
       // The node takes that for a failed refresh, and keeps the old answer.
       if (this.#hasGivenUp) await this.#forget();

@@ -59,20 +59,24 @@ export class Question {
     return this.#with(this.#identity.text, this.#keys, { policy: "replay", tape: this.#tape });
   }
 
+  /** The same, but only for an answer that a call which may run would use. */
+  get readOnly(): string {
+    return this.#with(this.#identity.text, this.#keys, { policy: "read-only", tape: this.#tape });
+  }
+
   /** The arguments as JSON. */
   get arguments(): string {
     return this.#encoded.json;
   }
 
   /** The request for the answer of version 0.1. It may be stale, so a node's is not the default. */
-  former(): string | undefined {
+  former(mayRun = this.policy !== "replay" && this.policy !== "once"): string | undefined {
     const { name, identity, key, isMemoised, isShared } = this.#tool;
     const tape = this.#tape;
     if (!isMemoised || isShared) return undefined;
     if (!(tape ? toolsOn(tape).has(name) : process.env.EVALMESH_OLD_ANSWERS)) return undefined;
     // Only a replay may use an entry whose nested calls cannot be checked.
-    const mayRun = tape && this.policy !== "replay" && this.policy !== "once";
-    const policy = mayRun ? "read-only" : "replay";
+    const policy = tape && mayRun ? "read-only" : "replay";
     return this.#with(identity.former, key ? [key.json] : [], { policy, tape });
   }
 

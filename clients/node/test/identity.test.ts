@@ -316,4 +316,9 @@ test("answers of version 0.1 are used from tapes, and from the node on request",
   equal(await present.options({ tape: "old.jsonl", policy: "write-only" })(), 4);
   await rejects(former.options({ tape: "old.jsonl", policy: "replay" })(), { kind: "missing" });
   equal(await present.options({ tape: "old.jsonl", policy: "replay" })(), 4);
+
+  // With both entries, as after a merge, a nested call gets what a direct one does.
+  equal(await former.options({ tape: "old.jsonl" })(), 5);
+  equal(await tool("around paid", () => present(), { version: 1, tape: "old.jsonl" })(), 4);
+  await warnings();
 });

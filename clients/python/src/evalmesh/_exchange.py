@@ -235,8 +235,7 @@ class Exchange:
         """Returns a cached item. Without one, `answer` is set, or else the function must run."""
         if self._parent:
             await self._parent._depend_on_call(self)
-            is_recording = self._is_taped() and self._policy in (None, "normal")
-            if is_recording and self._parent._claim and not self._response:
+            if self._is_taped() and self._parent._claim and not self._response:
                 await self._take_former_key()
         try:
             items = await self._look_up_fitting()
@@ -293,15 +292,23 @@ class Exchange:
         return self.tool.former_request(self.request)
 
     async def _take_former_key(self) -> None:
-        """If that has an entry, the nested call asks for it, so that its caller can be recorded."""
-        parent, self._parent = self._parent, None
+        """A nested call asks for an entry of 0.1 at once, since a miss would spoil its caller."""
+        if self._policy in ("write-only", "disabled") or not (former := self._former_request()):
+            return
+        if await self._has_entry(former) and not await self._has_entry(self.request):
+            self.request, self._is_former = former, True
+
+    async def _has_entry(self, request: dict[str, Any]) -> bool:
+        before = self.request, self._parent, self._made
+        self.request, self._parent = request | {"policy": "read-only"}, None
         try:
-            await self._look_up_former()
+            return bool(await self._look_up() or self.answer)
+        except Misfit:
+            return False
         finally:
-            self._parent = parent
-        self._hang_up()
-        self.answer = None
-        self._delivered.items = []
+            self._hang_up()
+            self.request, self._parent, self._made = before
+            self.answer, self._delivered.items = None, []
 
     async def _look_up_former(self) -> list[Any] | None:
         """Like `look_up`, with the key of version 0.1. A miss is `None`, and keeps the claim."""
@@ -525,7 +532,7 @@ class Exchange:
                 end = await self._record(await self._encode(value))
             except (TypeError, Error) as error:
                 self._give_up(error)
-        await self._forget_replaced()
+        await self._forget_replaced(bool(end and end.get("id")))
         if end and (why := end.get("not_taped")):
             warn_once(f"a call of `{self.tool.name}` is not on the tape: {why}")
         self.answer = Answer(value, "computed", None)
@@ -615,8 +622,9 @@ class Exchange:
         finally:
             self.request = request
 
-    async def _forget_replaced(self) -> None:
-        if not self.is_memoised or self._policy != "write-only":
+    async def _forget_replaced(self, is_recorded: bool) -> None:
+        is_new_entry = is_recorded and self._is_taped() and self._policy != "once"
+        if not self.is_memoised or not (is_new_entry or self._policy == "write-only"):
             return
         try:
             if self._has_given_up:
