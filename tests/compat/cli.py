@@ -254,7 +254,7 @@ def fleet(cases):
             wait_for("the names of both peers",
                      lambda: sum(bool(peer["name"]) for peer in mesh.rows("peers")) == 2)
         theirs = json.loads(mesh.text(*question, data="b", stdin=b"of a peer"))["id"]
-        wait_for("a holder", lambda: mesh.rows("holders", theirs))
+        wait_for("a holder", lambda: mesh.attempt("holders", theirs).returncode == 0)
         cases.json("run wasm that a peer holds", *question, stdin=b"of a peer")
         cases.formatted("holders", "holders", theirs)
         cases.formatted("peers", "peers")

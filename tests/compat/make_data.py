@@ -79,7 +79,7 @@ def ask_peer(mesh, data, top):
     """Has a peer compute an answer, and node `a` fetch it."""
     asked = mesh.text("run", "--json", "wordfreq.wasm", top, data=data, stdin=b"of a peer")
     question = json.loads(asked)["id"]
-    wait_for("a holder", lambda: mesh.rows("holders", question))
+    wait_for("a holder", lambda: mesh.attempt("holders", question).returncode == 0)
     mesh.run("get", question)
     return question
 
