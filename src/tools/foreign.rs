@@ -48,11 +48,18 @@ pub(crate) struct Foreign {
     pub(crate) has_own_dir: bool,
 }
 
+/// What the client of 0.1 would have sent in place of a tool's `identity` and `keys`.
+pub(crate) struct Former {
+    pub(crate) identity: String,
+    pub(crate) keys: Vec<Encoded>,
+}
+
 /// What a program says of one call.
 pub(crate) struct Surroundings<'a> {
     /// The variables whose values the program has sent. `None` is one that is not set.
     pub(crate) variables: BTreeMap<String, Option<String>>,
     pub(crate) tools: Sent,
+    pub(crate) former: Option<Former>,
     /// What the lookup of the parent finds of this tool; see `variants`.
     pub(crate) variant: Option<Arc<Variant>>,
     /// Whether the function runs already, under the claim of a node that has ended.
@@ -66,12 +73,17 @@ pub(crate) struct Surroundings<'a> {
 }
 
 impl Foreign {
-    pub(crate) fn into_variant(self) -> Variant {
-        let mut identity = Identity::of_foreign(&self.name, self.version, &self.identity);
-        for key in &self.keys {
+    fn identity_with(&self, text: &str, keys: &[Encoded]) -> Identity {
+        let mut identity = Identity::of_foreign(&self.name, self.version, text);
+        for key in keys {
             identity.add_key(Some(Digest::of(&key.bytes)));
         }
         identity.sample = self.sample;
+        identity
+    }
+
+    pub(crate) fn into_variant(self) -> Variant {
+        let identity = self.identity_with(&self.identity, &self.keys);
         let choice = if self.has_own_dir { Choice::Own } else { Choice::Default };
         Variant {
             host: self.host,
@@ -95,7 +107,7 @@ impl Foreign {
     where
         F: Future<Output = Option<Encoded>> + Send + 'static,
     {
-        let Surroundings { variables, tools, variant, is_resumed, waited, parent, held_up } =
+        let Surroundings { variables, tools, former, variant, is_resumed, waited, parent, held_up } =
             surroundings;
         let function: Function = Arc::new(move |call: Call, _| {
             let running = function(call.clone());
@@ -111,11 +123,13 @@ impl Foreign {
                 Ok(Reply { status: Status::Exit(1), ..Reply::ok("null") })
             })
         });
+        let former = former.map(|it| Arc::new(self.identity_with(&it.identity, &it.keys)));
         let own = self.into_variant();
         let mut tool = Tool {
             class: own.class.clone(),
             records_without_dependencies: own.records_without_dependencies,
             workspace: Arc::clone(&own.workspace),
+            former,
             variant,
             is_resumed,
             waited,

@@ -87,6 +87,8 @@ pub struct Tool<A, T, E> {
     host: Host,
     /// An error if a key cannot be encoded, which is reported when the tool is called.
     identity: Result<Identity, EvalError>,
+    /// Its identity on tapes of 0.1, if another program runs it.
+    former: Option<Arc<Identity>>,
     /// Whether and how answers may be reused. The default, `Portable`, means that every machine
     /// computes the same answer. Set by [`Self::pure`], [`Self::observed`] and so on.
     class: Class,
@@ -124,6 +126,7 @@ impl<A, T, E> Clone for Tool<A, T, E> {
         Self {
             host: self.host.clone(),
             identity: self.identity.clone(),
+            former: self.former.clone(),
             class: self.class.clone(),
             records_without_dependencies: self.records_without_dependencies,
             workspace: Arc::clone(&self.workspace),
@@ -286,6 +289,7 @@ impl<A, T, E> Tool<A, T, E> {
             variant: None,
             derived: None,
             catalog: Catalog::now(host),
+            former: None,
             is_resumed: false,
             waited: Duration::ZERO,
             inherits_accept: false,

@@ -189,8 +189,6 @@ class Since490660e6(SinceC804c23):
             for program in ["tools.py", "tools.mjs"]:
                 self.assertEqual(self.mesh.program(program, "tape", "normal"),
                                  self.expected["programs"]["tape"][program])
-                tape = (self.mesh.project / f"{program}.jsonl").read_text()
-                self.assertEqual(tape.count('"tool":"look"'), 1, "the old entry would come back")
 
             # The answers still know their inputs.
             (self.mesh.project / "input").write_text("another line\n")

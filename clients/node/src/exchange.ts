@@ -59,7 +59,6 @@ export class Exchange {
   readonly #tape?: string;
   /** The request with the key of version 0.1, while that is the one to send. */
   #former?: string;
-  #isFormerNested = false;
   #parent?: Exchange;
   readonly #inherited: Options = {};
   #made?: Made;
@@ -174,7 +173,6 @@ export class Exchange {
 
   /** Returns a cached item. Without one, `answer` is set, or else the function must run. */
   async lookUp(): Promise<Found> {
-    if (this.isTaped && this.#parent?.claimId && !this.#response) await this.#takeFormerKey();
     let found: Found;
     try {
       found = await this.#lookUp(MAX_RETRIES);
@@ -188,27 +186,6 @@ export class Exchange {
     }
     if (this.#claim && this.#isPaid) this.#response?.onBroken(() => this.#resume());
     return found;
-  }
-
-  /** A nested call asks for an entry of 0.1 at once, since a miss would spoil its caller. */
-  async #takeFormerKey(): Promise<void> {
-    const { policy, readOnly } = this.question;
-    const former = this.question.former(true);
-    if (!former || this.#former || policy === "write-only" || policy === "disabled") return;
-    this.#isFormerNested = (await this.#hasEntry(former)) && !(await this.#hasEntry(readOnly));
-    if (this.#isFormerNested) this.#former = this.question.former();
-  }
-
-  async #hasEntry(request: string): Promise<boolean> {
-    this.#former = request;
-    try {
-      return ((await this.#lookUp(MAX_RETRIES)) ?? this.answer) !== undefined;
-    } finally {
-      this.#hangUp();
-      this.#former = this.answer = undefined;
-      this.delivered.items = [];
-      this.delivered.rewind();
-    }
   }
 
   /** Like `lookUp`, with the key of version 0.1. A miss keeps the claim. */
@@ -342,8 +319,7 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    const isNewEntry = this.isTaped && answer.id !== null;
-    if (!this.isMemoised || !(isNewEntry || this.question.policy === "write-only")) return answer;
+    if (!this.isMemoised || this.question.policy !== "write-only") return answer;
     try {
       // The node takes that for a failed refresh, and keeps the old answer.
       if (this.#hasGivenUp) await this.#forget();
@@ -468,13 +444,17 @@ export class Exchange {
     const isTaped = this.isTaped;
     const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
     // A nested call that misses under replay would keep the outer one from being cached.
-    const outer = isResumed || (this.#former && !this.#isFormerNested) ? undefined : this.#parent;
+    const outer = isResumed || this.#former ? undefined : this.#parent;
     const parent = outer && outer.#claim?.id;
     const isNested = outer && (parent !== undefined || outer.#isLost);
     const nested = isNested ? asNested(tool, outer.#tool, outer, outer.isTaped) : {};
     const own = { "=copy": tool.copy, "=resumed": isResumed ? "yes" : undefined };
-    // The miss of a former key is not another one of the run.
-    const told = { "=secrets": secrets(this.#tape), "=probe": this.#former && "yes" };
+    const told = {
+      "=secrets": secrets(this.#tape),
+      "=former": this.question.formerKey,
+      // The miss of a former key is not another one of the run.
+      "=probe": this.#former && "yes",
+    };
     const mayRepeat = this.#parent && this.question.policy !== "write-only";
     const waited = String(Math.floor(now() - this.#started));
     const mayJoin = tool.isStream && !isResumed && this.#items.length === 0;

@@ -1,7 +1,6 @@
 /** What a call asks the node, and whether a result still belongs to that question. */
 
 import { randomUUID } from "node:crypto";
-import { readFileSync } from "node:fs";
 
 import { withoutRoot } from "./constants.js";
 import { type Definition, describe, encodeArguments, keysOf, policyOf } from "./definition.js";
@@ -11,7 +10,6 @@ import type { Plain } from "./values.js";
 
 /** Tells the node for which calls the policy `once` decides together. */
 const RUN = randomUUID();
-const toolsOnTapes = new Map<string, Set<string>>();
 
 /** Its requests are JSON without braces, and without the variables and the parent. */
 export class Question {
@@ -59,25 +57,24 @@ export class Question {
     return this.#with(this.#identity.text, this.#keys, { policy: "replay", tape: this.#tape });
   }
 
-  /** The same, but only for an answer that a call which may run would use. */
-  get readOnly(): string {
-    return this.#with(this.#identity.text, this.#keys, { policy: "read-only", tape: this.#tape });
-  }
-
   /** The arguments as JSON. */
   get arguments(): string {
     return this.#encoded.json;
   }
 
-  /** The request for the answer of version 0.1. It may be stale, so a node's is not the default. */
-  former(mayRun = this.policy !== "replay" && this.policy !== "once"): string | undefined {
-    const { name, identity, key, isMemoised, isShared } = this.#tool;
-    const tape = this.#tape;
+  /** The request for a node's answer of version 0.1. It may be stale, so it is not the default. */
+  former(): string | undefined {
+    const { identity, key, isMemoised, isShared } = this.#tool;
     if (!isMemoised || isShared) return undefined;
-    if (!(tape ? toolsOn(tape).has(name) : process.env.EVALMESH_OLD_ANSWERS)) return undefined;
-    // Only a replay may use an entry whose nested calls cannot be checked.
-    const policy = tape && mayRun ? "read-only" : "replay";
-    return this.#with(identity.former, key ? [key.json] : [], { policy, tape });
+    if (this.#tape !== undefined || !process.env.EVALMESH_OLD_ANSWERS) return undefined;
+    return this.#with(identity.former, key ? [key.json] : [], { policy: "replay" });
+  }
+
+  /** The identity and keys of version 0.1 as JSON, if the call has a tape. */
+  get formerKey(): string | undefined {
+    const { identity, key, isMemoised } = this.#tool;
+    if (!isMemoised || this.#tape === undefined) return undefined;
+    return `[${JSON.stringify(identity.former)},[${key?.json ?? ""}]]`;
   }
 
   /** Throws if the caller may have changed the arguments. */
@@ -122,19 +119,4 @@ export class Question {
     const run = settings.policy === "once" || settings.tape ? `"run":"${RUN}",` : "";
     return `${described},${run}"arguments":${this.#encoded.json}`;
   }
-}
-
-/** A tape is read only once, since what is added later has the present keys. */
-function toolsOn(tape: string): Set<string> {
-  let names = toolsOnTapes.get(tape);
-  if (names) return names;
-  try {
-    const found = readFileSync(tape, "utf8").matchAll(/"tool":\s*("(?:[^"\\\n]|\\.)*")/g);
-    names = new Set(Array.from(found, ([, name = ""]) => JSON.parse(name) as string));
-  } catch {
-    // The node reports a tape that cannot be read.
-    names = new Set();
-  }
-  toolsOnTapes.set(tape, names);
-  return names;
 }

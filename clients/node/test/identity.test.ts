@@ -1,7 +1,7 @@
 import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { cpSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { test } from "node:test";
 import { pathToFileURL } from "node:url";
@@ -303,6 +303,8 @@ test("answers of version 0.1 are used from tapes, and from the node on request",
   const present = tool("paid", paid, { observed: true });
 
   equal(await former.options({ tape: "old.jsonl" })(), 1);
+  const old = readFileSync("old.jsonl", "utf8").replace(/,"former":"[^"]+"/, "");
+  writeFileSync("old.jsonl", old);
   for (const policy of ["replay", "once", "normal"] as const) {
     equal(await present.options({ tape: "old.jsonl", policy })(), 1);
   }
@@ -318,7 +320,7 @@ test("answers of version 0.1 are used from tapes, and from the node on request",
   equal(await present.options({ tape: "old.jsonl", policy: "replay" })(), 4);
 
   // With both entries, as after a merge, a nested call gets what a direct one does.
-  equal(await former.options({ tape: "old.jsonl" })(), 5);
+  writeFileSync("old.jsonl", old + readFileSync("old.jsonl", "utf8"));
   equal(await tool("around paid", () => present(), { version: 1, tape: "old.jsonl" })(), 4);
   await warnings();
 });

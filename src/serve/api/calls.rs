@@ -27,7 +27,9 @@ use crate::request::{Accept, Class, Name};
 use crate::serve::door::http;
 use crate::serve::tally::Tally;
 use crate::stream::{Diagnostic, Event};
-use crate::tools::foreign::{Foreign, ForeignEvent, ForeignTool, Sent, Surroundings, Variant};
+use crate::tools::foreign::{
+    Foreign, ForeignEvent, ForeignTool, Former, Sent, Surroundings, Variant,
+};
 use crate::tools::{Any, Called, Encoded, ToolFailure};
 
 /// How many calls may be open. Each needs two connections, and the door has more than that, so that
@@ -48,6 +50,7 @@ const PROBE: &str = "=probe";
 const WAITED: &str = "=waited";
 const DIGEST: &str = "=digest";
 const HOLDS_UP: &str = "=holds-up";
+const FORMER: &str = "=former";
 const ITEMS: &str = "=items";
 
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
@@ -110,6 +113,13 @@ struct Prepared {
 
 fn invalid(error: impl std::fmt::Display) -> ApiError {
     ApiError::Invalid(error.to_string())
+}
+
+fn former(json: &str) -> Result<Former, ApiError> {
+    let (identity, keys): (String, Vec<Any>) = serde_json::from_str(json)
+        .map_err(|_| invalid("`=former` must be a list of an identity and a list of keys"))?;
+    let keys = keys.into_iter().map(Encoded::from_tagged);
+    Ok(Former { identity, keys: keys.collect::<Result<_, _>>().map_err(invalid)? })
 }
 
 impl Calls {
@@ -210,6 +220,7 @@ impl Calls {
         let surroundings = Surroundings {
             held_up: held_up.as_ref().map(|claim| &claim.call),
             waited: Duration::from_millis(waited),
+            former: variables.remove(FORMER).flatten().as_deref().map(former).transpose()?,
             variant: variant.transpose()?,
             is_resumed: variables.remove(RESUMED).is_some(),
             tools: self.sent_tools(&mut variables, process)?,

@@ -14,6 +14,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
 
+use super::Asked;
 use crate::client::Redaction;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
@@ -24,7 +25,7 @@ use crate::tools::call::command;
 use crate::tools::miss::label;
 use crate::tools::nested::{Chosen, DefinitionsByName, Outer, has_unchecked_calls, is_answer};
 use crate::tools::question::Question;
-use crate::tools::tape::{Choice, Entry, Replaced, Unconfirmed, nearest};
+use crate::tools::tape::{Choice, Entry, Keys, Replaced, Unconfirmed, nearest};
 use crate::tools::{Nearest, Tool};
 
 /// The value of an API key that is missing for a replay. The SDKs refuse to start without one.
@@ -51,21 +52,18 @@ impl Match {
     }
 
     /// Its full question.
-    pub(super) fn question(
-        &self,
-        first: &Question,
-        outer: &Outer<'_>,
-    ) -> Result<Question, EvalError> {
+    pub(super) fn question(&self, asked: &Asked, outer: &Outer<'_>) -> Result<Question, EvalError> {
+        let first = asked.with_key(self.entry.key).unwrap_or(&asked.first);
         let question = first.extended(self.entry.inputs.clone())?.with_tools(self.tools.clone());
         Ok(Question { chosen: self.chosen(outer).unwrap_or_default(), ..question })
     }
 
     pub(super) fn unconfirmed(
         &self,
-        first: &Question,
+        asked: &Asked,
         outer: &Outer<'_>,
     ) -> Result<Unconfirmed, EvalError> {
-        let question = self.question(first, outer)?;
+        let question = self.question(asked, outer)?;
         let mut chosen = question.chosen.clone();
         chosen.retain(|(name, _)| self.tools.get(name).is_some_and(|it| it.is_ambiguous(outer)));
         Ok(Unconfirmed { question, ambiguous: Choice::new(&chosen, outer) })
@@ -90,6 +88,14 @@ pub(super) struct Found {
 }
 
 impl Found {
+    /// That of the first match. None if it is not known which of several keys the call has.
+    fn answer(&self) -> Option<Digest> {
+        let first = &self.matches.first()?.entry;
+        let answer = first.reply.answer();
+        let mut of_other_keys = self.matches.iter().filter(|it| it.entry.key != first.key);
+        of_other_keys.all(|it| it.entry.reply.answer() == answer).then_some(answer)
+    }
+
     pub(super) fn ids(&self) -> Vec<ContentId> {
         let all = self.matches.iter().chain(&self.outdated).chain(&self.redefined);
         all.map(|it| it.entry.id).collect()
@@ -136,9 +142,9 @@ impl Found {
 pub(super) struct Search<'a> {
     entries: Vec<&'a Arc<Entry>>,
     is_replay: bool,
-    /// The answers of nested calls, by directory and first question. A call has none while it is
-    /// being looked up, which ends a circle.
-    answers: BTreeMap<(PathBuf, ContentId), Option<Digest>>,
+    /// The answers of nested calls, by directory and keys. A call has none while it is being
+    /// looked up, which ends a circle.
+    answers: BTreeMap<(PathBuf, Keys), Option<Digest>>,
     /// How many of them are being looked up.
     depth: usize,
 }
@@ -148,14 +154,13 @@ impl<'a> Search<'a> {
         Self { entries, is_replay, answers: BTreeMap::new(), depth: 0 }
     }
 
-    /// Compares the entries of a first question with the files and tools that `tool` sees.
+    /// Compares the entries of a call with the files and tools that `tool` sees.
     pub(super) async fn find<A: Serialize, T, E>(
         &mut self,
         tool: &Tool<A, T, E>,
-        key: ContentId,
+        keys: Keys,
     ) -> Result<Found, EvalError> {
-        let mut candidates: Vec<_> =
-            self.entries.iter().copied().filter(|it| it.key == key).collect();
+        let mut candidates = keys.select(&self.entries);
         // Those whose nested calls can be checked come first.
         candidates.sort_by_key(|it| (has_unchecked_calls(it.inputs.keys()), it.is_doubtful()));
         // The second has entries that differ only in credentials that are missing now.
@@ -171,7 +176,7 @@ impl<'a> Search<'a> {
                 |changed: &[&Dependency]| changed.iter().all(|it| is_missing_key(it, now.get(it)));
             if lacks_only_keys(&changed) {
                 for (input, then) in answers {
-                    let is_same = self.answer(tool, entry, input).await? == Some(*then);
+                    let is_same = self.answer(tool, keys, entry, input).await? == Some(*then);
                     changed.extend((!is_same).then_some(input));
                 }
             }
@@ -208,6 +213,7 @@ impl<'a> Search<'a> {
     fn answer<'b, A: Serialize, T, E>(
         &'b mut self,
         tool: &'b Tool<A, T, E>,
+        outer_keys: Keys,
         outer: &'b Entry,
         input: &'b Dependency,
     ) -> BoxFuture<'b, Result<Option<Digest>, EvalError>> {
@@ -224,11 +230,12 @@ impl<'a> Search<'a> {
                     outer.inputs.keys().any(|it| command::is_inputs(it.kind, &it.name));
                 return if has_command { tool.current_answer(id).await } else { Ok(None) };
             };
-            if self.entries.iter().all(|it| it.key != inner.key || it.id == id) {
+            let keys = outer_keys.of_nested(inner);
+            if matches!(keys.select(&self.entries)[..], [only] if only.id == id) {
                 // The outer entry has all inputs of this one, so they are compared anyway.
                 return Ok(Some(inner.reply.answer()));
             }
-            let call = (workspace.root().to_owned(), inner.key);
+            let call = (workspace.root().to_owned(), keys);
             if let Some(known) = self.answers.get(&call) {
                 return Ok(*known);
             }
@@ -237,8 +244,8 @@ impl<'a> Search<'a> {
             }
             self.answers.insert(call.clone(), None);
             self.depth += 1;
-            let found = self.find(&Tool { workspace, ..tool.clone() }, inner.key).await?;
-            let answer = found.matches.first().map(|it| it.entry.reply.answer());
+            let found = self.find(&Tool { workspace, ..tool.clone() }, keys).await?;
+            let answer = found.answer();
             self.answers.insert(call, answer);
             self.depth -= 1;
             Ok(answer)

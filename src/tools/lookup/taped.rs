@@ -10,12 +10,13 @@ use super::entries::{Found, Match, Search};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Origin;
+use crate::id::ContentId;
 use crate::request::Class;
 use crate::tools::encoding::Encoded;
 use crate::tools::nested::{Outer, has_unchecked_calls};
-use crate::tools::question::Answered;
+use crate::tools::question::{Answered, Question};
 use crate::tools::run::Run;
-use crate::tools::tape::{Entry, Heading, Tape, nearest};
+use crate::tools::tape::{Entry, Heading, Keys, Tape, nearest};
 use crate::tools::variants::outer;
 use crate::tools::{Miss, Nearest, NoAnswer, Tool};
 
@@ -82,6 +83,20 @@ impl Host {
     }
 }
 
+impl Asked {
+    fn keys(&self) -> Keys {
+        match &self.former {
+            Some(former) => Keys::Both { present: self.first.id, former: former.id },
+            None => Keys::Present(self.first.id),
+        }
+    }
+
+    /// Its present or former first question, whichever has this id.
+    pub(super) fn with_key(&self, key: ContentId) -> Option<&Question> {
+        [&self.first].into_iter().chain(self.former.as_deref()).find(|first| first.id == key)
+    }
+}
+
 impl<A, T, E> Tool<A, T, E> {
     /// The same tool, but it records into a file and replays from it; see [`Host::tape`].
     #[must_use]
@@ -120,7 +135,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             found = find().await?;
         }
         if reads && let Some(hit) = self.hit_among(&found, &asked)? {
-            let question = hit.question(&asked.first, &self.as_outer()?)?;
+            let question = hit.question(&asked, &self.as_outer()?)?;
             return Ok((hit.entry.reply.clone(), Origin::Disk, Some(question)));
         }
         if !plan.runs {
@@ -143,11 +158,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let (reply, question) = run.alone(false).await?;
             return Ok((reply, Origin::Computed, question));
         }
+        attempt.former = asked.former.as_ref().map(|former| former.id);
         attempt.earlier = found.replaced(&self.as_outer()?, attempt.is_refresh);
         // The caller of a stream will have the items of the new run.
         if reads && self.class == Class::Observed && self.watcher.is_none() {
             for other in &found.matches {
-                let unconfirmed = other.unconfirmed(&asked.first, &self.as_outer()?)?;
+                let unconfirmed = other.unconfirmed(&asked, &self.as_outer()?)?;
                 attempt.unconfirmed.insert(other.entry.id, unconfirmed);
             }
         }
@@ -211,10 +227,19 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let entries = self.host.blocking(move || tape.entries()).await??;
         // Any other has been edited.
         let is_intact = |entry: &Entry| {
-            entry.key != asked.first.id
-                || asked.first.extended(entry.inputs.clone()).is_ok_and(|it| it.id == entry.id)
+            let Some(first) = asked.with_key(entry.key) else { return true };
+            first.extended(entry.inputs.clone()).is_ok_and(|it| it.id == entry.id)
         };
         let intact = entries.iter().filter(|entry| is_intact(entry)).collect();
-        Search::new(intact, is_replay).find(self, asked.first.id).await
+        let mut found = Search::new(intact, is_replay).find(self, asked.keys()).await?;
+        let identity = self.checked_identity()?;
+        if asked.may_run && self.former.as_ref().is_some_and(|it| it.explicit == identity.explicit)
+        {
+            // The former key is also the present one of other arguments, such as the same time
+            // without a zone. Their entry will do only if there is no way to get a better one.
+            let doubtful = found.matches.extract_if(.., |it| it.entry.key != asked.first.id);
+            found.outdated.extend(doubtful);
+        }
+        Ok(found)
     }
 }

@@ -65,7 +65,7 @@ impl Run {
         let has_choice =
             outer.is_some_and(|outer| question.tools.values().any(|it| it.is_ambiguous(&outer)));
         let add = move || {
-            let added = Entry::new(&host, heading, &question, choice, &reply)
+            let added = Entry::new(&host, heading, &question, attempt.former, choice, &reply)
                 .map(|entry| Entry { recorded_by, recorded_in, ..entry })
                 .and_then(|entry| {
                     tape.add(entry, &attempt, has_choice).map_err(|it| it.to_string())

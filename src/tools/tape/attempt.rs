@@ -13,6 +13,8 @@ use crate::tools::question::Question;
 pub(in crate::tools) struct Attempt {
     /// Its first question.
     pub(super) call: ContentId,
+    /// Its key in version 0.1.
+    pub(in crate::tools) former: Option<ContentId>,
     pub(super) began: u64,
     /// The entries that may answer the same call, as found before the run.
     pub(in crate::tools) earlier: BTreeMap<ContentId, Replaced>,
@@ -67,6 +69,9 @@ impl Attempt {
     pub(super) fn replaces(&self, old: &Entry, new: &Entry) -> bool {
         let has_same_tools = || !old.choice.differs_from(&new.choice);
         let differs = || old.reply.answer() != new.reply.answer();
+        if new.succeeds(old) {
+            return differs();
+        }
         if !self.is_refresh && !differs() {
             // The entries of outer tools may name it.
             return old.id == new.id;

@@ -109,6 +109,9 @@ struct Line {
     /// The id of the full question, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     id: Option<String>,
+    /// The key of the call in version 0.1, if the client has sent one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    former: Option<String>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -122,6 +125,7 @@ pub(in crate::tools) struct Entry {
     pub(in crate::tools) heading: Heading,
     pub(in crate::tools) key: ContentId,
     pub(in crate::tools) id: ContentId,
+    pub(in crate::tools) former: Option<ContentId>,
     pub(in crate::tools) inputs: Fingerprints,
     pub(in crate::tools) choice: Choice,
     pub(in crate::tools) reply: Reply,
@@ -154,11 +158,14 @@ impl Entry {
         self.inputs.keys().any(|it| it.kind == RootKind::External && it.name == DOUBT)
     }
 
-    /// Whether both are of one call, and have not found any input different, nested answers aside.
     pub(super) fn may_answer_like(&self, other: &Self) -> bool {
+        self.key == other.key && self.has_same_inputs(other)
+    }
+
+    /// Whether they have not found any input different, nested answers aside.
+    pub(super) fn has_same_inputs(&self, other: &Self) -> bool {
         let mut inputs = self.inputs.iter().filter(|(input, _)| !is_answer(input));
-        self.key == other.key
-            && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
+        inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
     }
 
     /// Whether they have got the same for each file, variable and nested call that both have used.
@@ -181,6 +188,7 @@ impl Entry {
         host: &Host,
         heading: Heading,
         question: &Question,
+        former: Option<ContentId>,
         choice: Choice,
         reply: &Reply,
     ) -> Result<Self, String> {
@@ -200,6 +208,7 @@ impl Entry {
             asked: choice,
             key: question.first.to_string(),
             id: (question.id != question.first).then(|| question.id.to_string()),
+            former: former.map(|key| key.to_string()),
         };
         Self::parse(&serde_json::to_string(&line).map_err(|error| error.to_string())?)
     }
@@ -224,6 +233,7 @@ impl Entry {
             heading: line.heading,
             key: id(&line.key)?,
             id: id(line.id.as_ref().unwrap_or(&line.key))?,
+            former: line.former.as_deref().map(id).transpose()?,
             inputs: line.inputs.into_iter().map(input).collect::<Result<_, _>>()?,
             choice: line.asked,
             reply,

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Added, Attempt, Entry};
+use super::{Added, Attempt, Entry, former};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::contents::file_hash;
@@ -179,6 +179,7 @@ impl Tape {
         let began = self.next_number();
         Attempt {
             call,
+            former: None,
             began,
             earlier: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
@@ -260,7 +261,9 @@ impl Tape {
         // The file is replaced, so the lock is on its directory. Not every system allows that.
         let _lock = File::open(directory).and_then(|opened| opened.lock().map(|()| opened));
         let mut entries = self.entries()?.to_vec();
+        let successors = former::count_successors(&entries);
         let changed = change(&mut entries);
+        former::remove_orphans(&mut entries, &successors);
         entries.sort_by(|one, other| one.text.cmp(&other.text));
         let mut text = header() + "\n";
         text.extend(entries.iter().flat_map(|entry| [&entry.text, "\n"]));

@@ -7,9 +7,11 @@ mod attempt;
 mod choice;
 mod entry;
 mod file;
+mod former;
 pub(super) mod nearest;
 
 pub(super) use self::attempt::{Added, Attempt, Replaced, Unconfirmed};
 pub(super) use self::choice::Choice;
 pub(super) use self::entry::{Entry, Heading};
 pub(super) use self::file::Tape;
+pub(super) use self::former::Keys;

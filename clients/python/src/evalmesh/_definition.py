@@ -341,8 +341,12 @@ class Definition:
         own = [it for it in kinds if self.identity.home.has_class(it) or it in _codecs.registered]
         return {it: code for it in own if (code := self.identity.code(it))}
 
+    def former_key(self) -> str:
+        """The identity and keys of version 0.1, for the entries of its tapes."""
+        return to_json([self.identity.former(), self._former_keys])
+
     def former_request(self, body: dict[str, Any]) -> dict[str, Any] | None:
-        """The request that finds the answer of version 0.1, if that is another one."""
+        """The request that finds a node's answer of version 0.1, if that is another one."""
         former = {**body, "identity": self.identity.former(), "keys": self._former_keys}
         if former == body or not self.identity.given.is_memoised:
             return None
@@ -350,9 +354,7 @@ class Definition:
         is_ambiguous = former["identity"] == body["identity"]
         if is_ambiguous and body.get("policy") not in ("replay", "once"):
             return None
-        # Only a replay may use an entry whose nested calls cannot be checked.
-        may_run = body.get("tape") and body.get("policy") not in ("replay", "once")
-        return former | {"policy": "read-only" if may_run else "replay"}
+        return former | {"policy": "replay"}
 
     def _warn_of_unfollowed(self, names: list[str]) -> None:
         if names and not self.identity.given.has_key:

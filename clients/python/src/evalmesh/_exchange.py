@@ -171,6 +171,8 @@ class Exchange:
             env["=probe"] = "yes"
         if self._is_taped():
             env["=secrets"] = to_json(_models.secrets(os.environ) | self._ignored_texts())
+            if self.is_memoised:
+                env["=former"] = self.tool.former_key()
         body["env"] = env | {"=copy": self.tool.copy, "=parameters": ",".join(self.tool.keyed)}
         return body
 
@@ -235,8 +237,6 @@ class Exchange:
         """Returns a cached item. Without one, `answer` is set, or else the function must run."""
         if self._parent:
             await self._parent._depend_on_call(self)
-            if self._is_taped() and self._parent._claim and not self._response:
-                await self._take_former_key()
         try:
             items = await self._look_up_fitting()
         except Missing:
@@ -287,28 +287,9 @@ class Exchange:
         return await self._look_up()
 
     def _former_request(self) -> dict[str, Any] | None:
-        if self._is_former or not _former.is_wanted(self.tool.name, self._tape()):
+        if self._is_former or self._is_taped() or not _former.is_wanted():
             return None
         return self.tool.former_request(self.request)
-
-    async def _take_former_key(self) -> None:
-        """A nested call asks for an entry of 0.1 at once, since a miss would spoil its caller."""
-        if self._policy in ("write-only", "disabled") or not (former := self._former_request()):
-            return
-        if await self._has_entry(former) and not await self._has_entry(self.request):
-            self.request, self._is_former = former, True
-
-    async def _has_entry(self, request: dict[str, Any]) -> bool:
-        before = self.request, self._parent, self._made
-        self.request, self._parent = request | {"policy": "read-only"}, None
-        try:
-            return bool(await self._look_up() or self.answer)
-        except Misfit:
-            return False
-        finally:
-            self._hang_up()
-            self.request, self._parent, self._made = before
-            self.answer, self._delivered.items = None, []
 
     async def _look_up_former(self) -> list[Any] | None:
         """Like `look_up`, with the key of version 0.1. A miss is `None`, and keeps the claim."""
@@ -532,7 +513,7 @@ class Exchange:
                 end = await self._record(await self._encode(value))
             except (TypeError, Error) as error:
                 self._give_up(error)
-        await self._forget_replaced(bool(end and end.get("id")))
+        await self._forget_replaced()
         if end and (why := end.get("not_taped")):
             warn_once(f"a call of `{self.tool.name}` is not on the tape: {why}")
         self.answer = Answer(value, "computed", None)
@@ -622,9 +603,8 @@ class Exchange:
         finally:
             self.request = request
 
-    async def _forget_replaced(self, is_recorded: bool) -> None:
-        is_new_entry = is_recorded and self._is_taped() and self._policy != "once"
-        if not self.is_memoised or not (is_new_entry or self._policy == "write-only"):
+    async def _forget_replaced(self) -> None:
+        if not self.is_memoised or self._policy != "write-only":
             return
         try:
             if self._has_given_up:

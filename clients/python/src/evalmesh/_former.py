@@ -2,38 +2,27 @@
 
 import ast
 import contextlib
-import functools
 import hashlib
 import inspect
 import os
 import re
 import sys
+import tokenize
 from typing import Any
 
 from ._source import bytecode
 
 
-def is_wanted(tool: str, tape: str | None) -> bool:
-    """Whether to look for an old answer. It may be stale, so a node's are used only on request."""
-    return tool in _tools_on(tape) if tape else bool(os.environ.get("EVALMESH_OLD_ANSWERS"))
-
-
-@functools.lru_cache(maxsize=64)
-def _tools_on(tape: str) -> set[str]:
-    """It is read only once, since what is added later has the present keys."""
-    try:
-        with open(tape, encoding="utf-8", errors="replace") as lines:
-            found = (re.search(r'"tool":\s*"(.*?)"', line) for line in lines)
-            return {it[1] for it in found if it}
-    except OSError:
-        return set()
+def is_wanted() -> bool:
+    """Whether to look for an old answer of the node. It may be stale, so only on request."""
+    return bool(os.environ.get("EVALMESH_OLD_ANSWERS"))
 
 
 def source_hash(function: Any) -> str:
     """A hash of the source, or of the bytecode for lambdas and functions without a file."""
     text = None
     if function.__name__ != "<lambda>":
-        with contextlib.suppress(OSError, SyntaxError):
+        with contextlib.suppress(OSError, SyntaxError, tokenize.TokenError):
             text = _source(function)
     text = text or f"{sys.implementation.cache_tag} {bytecode(function.__code__)}"
     return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:32]

@@ -1,0 +1,133 @@
+"""Tapes with entries of 0.1 and new ones. tests/compat replays a tape of that release itself."""
+
+import json
+from datetime import datetime
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import pytest
+from support import ran
+
+from evalmesh import Call, Missing, tool
+
+pytestmark = pytest.mark.usefixtures("node")
+
+TAPE = Path("tape.jsonl")
+world = {}
+
+
+def leaf(call: Call) -> str:
+    ran.append("leaf")
+    call.env("MADE_UP_API_KEY")
+    return call.read_text("input") + world["answer"]
+
+
+def middle() -> str:
+    ran.append("middle")
+    return world["get"](leaf)()
+
+
+def top() -> str:
+    ran.append("top")
+    return world["get"](middle)()
+
+
+def lines():
+    return [json.loads(it) for it in TAPE.read_text().splitlines()[1:]]
+
+
+def write(entries):
+    TAPE.write_text("".join(json.dumps(it) + "\n" for it in [{"evalmesh_tape": 1}, *entries]))
+
+
+def make_old():
+    write({k: v for k, v in it.items() if k != "former"} for it in lines())
+
+
+def as_in_0_1(function):
+    """It has the old key. As it is defined during its caller's run, that does not describe it."""
+    identity = f"python:{__name__}.{function.__name__}"
+    return tool(observed=True, version=1, identity=identity)(function)
+
+
+def ask(function, policy="normal"):
+    return world["get"](function).options(tape=TAPE, policy=policy)()
+
+
+def misses(function):
+    try:
+        ask(function, "replay")
+    except Missing:
+        return True
+    return False
+
+
+@pytest.fixture(autouse=True)
+def _old_tape(node, monkeypatch):
+    monkeypatch.setenv("MADE_UP_API_KEY", "the first made-up key")
+    Path("input").write_text("")
+    world.update(answer="old", get=as_in_0_1)
+    with pytest.warns(match="defined while it runs"):
+        ask(top)
+    make_old()
+    tools = {it: tool(observed=True, version=1)(it) for it in (leaf, middle, top)}
+    world.update(answer="new", get=tools.get)
+    ran.clear()
+    yield
+    world.clear()
+
+
+def test_only_the_outer_tools_run_and_only_once():
+    assert (ask(top, "replay"), ran) == ("old", [])
+    assert [ask(top), ask(top), ask(top, "replay")] == ["old"] * 3
+    assert ran == ["top", "middle"]
+
+
+def test_an_equal_answer_keeps_the_entries_above_it_until_it_is_forgotten():
+    assert (ask(middle), ask(top, "replay"), ran) == ("old", "old", ["middle"])
+    assert world["get"](middle).options(tape=TAPE).forget()
+    assert misses(middle) and misses(top)
+
+
+@pytest.mark.parametrize("is_top_new", [False, True])
+def test_a_merged_entry_outdates_those_that_have_used_the_old_one(is_top_new):
+    if is_top_new:
+        ask(top)
+    ours = lines()
+    TAPE.unlink()
+    ask(leaf)
+    write([*ours, *lines()])
+    assert ask(leaf, "replay") == "new" and misses(top)
+    assert ask(top) == ask(top, "replay") == "new"
+
+
+def test_an_entry_for_other_inputs_leaves_the_old_one():
+    Path("input").write_text("other ")
+    assert ask(top) == "other new"
+    Path("input").write_text("")
+    assert ask(top, "replay") == ask(leaf) == "old"
+
+
+def test_a_refresh_replaces_the_old_entry():
+    assert ask(leaf, "write-only") == "new" and misses(top)
+    assert [it["value"] for it in lines() if it["tool"] == "leaf"] == ["new"]
+
+
+def test_a_replay_without_a_key_does_not_choose_between_two_keys(monkeypatch):
+    monkeypatch.setenv("MADE_UP_API_KEY", "the second made-up key")
+    ask(leaf, "write-only")
+    monkeypatch.delenv("MADE_UP_API_KEY")
+    assert misses(leaf) and misses(top)
+
+
+def test_an_entry_that_may_be_of_other_arguments_is_only_replayed_and_only_if_old():
+    zone = tool(observed=True, version=1, identity="zone", tape=TAPE)(lambda it: it.tzname())
+    replayed = zone.options(policy="replay")
+    berlin = datetime(2020, 1, 1, tzinfo=ZoneInfo("Europe/Berlin"))
+    plain = datetime.fromisoformat(berlin.isoformat())
+    zone(plain)
+    with pytest.raises(Missing):
+        replayed(berlin)
+    make_old()
+    assert [replayed(berlin), zone(berlin), replayed(berlin)] == ["UTC+01:00", "CET", "CET"]
+    assert zone(plain) == replayed(plain) == "UTC+01:00"

@@ -1,0 +1,85 @@
+//! Entries that the Python and TypeScript clients of 0.1 have recorded, under other keys.
+//!
+//! Today's clients send that *former key* with each call, and their entries name it. So a tape
+//! shows which of its entries are of one call, also after a merge.
+//!
+//! Invariant: once an entry of 0.1 has a successor, it never answers such a client again. If their
+//! answers are equal it stays, to lead the entries that have used it to that successor.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Entry;
+use crate::id::ContentId;
+
+/// The keys under which a call may have entries.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::tools) enum Keys {
+    /// The caller knows of no former key.
+    Present(ContentId),
+    Both {
+        present: ContentId,
+        former: ContentId,
+    },
+    /// The call is known only from an entry of 0.1. Several present keys may have this former one.
+    Former(ContentId),
+}
+
+impl Keys {
+    /// Those of the call that an entry answers, for a caller that has these keys.
+    pub(in crate::tools) fn of_nested(self, entry: &Entry) -> Self {
+        match (self, entry.former) {
+            (Self::Present(_), _) => Self::Present(entry.key),
+            (_, Some(former)) => Self::Both { present: entry.key, former },
+            (_, None) => Self::Former(entry.key),
+        }
+    }
+
+    /// The entries that may answer the call, if their inputs fit.
+    pub(in crate::tools) fn select<'a>(self, entries: &[&'a Arc<Entry>]) -> Vec<&'a Arc<Entry>> {
+        let is_current = |old: &Entry| !entries.iter().any(|new| new.succeeds(old));
+        let is_selected = |entry: &Entry| match (self, entry.former) {
+            (Self::Present(present), _) | (Self::Both { present, .. }, Some(_)) => {
+                entry.key == present
+            }
+            (Self::Both { present, former }, None) => {
+                (entry.key == present || entry.key == former) && is_current(entry)
+            }
+            (Self::Former(former), Some(named)) => named == former || entry.key == former,
+            (Self::Former(former), None) => entry.key == former && is_current(entry),
+        };
+        entries.iter().copied().filter(|entry| is_selected(entry)).collect()
+    }
+}
+
+impl Entry {
+    /// Whether `old` is an entry of 0.1 whose place this one takes.
+    pub(super) fn succeeds(&self, old: &Self) -> bool {
+        old.former.is_none()
+            && self.former == Some(old.key)
+            && self.key != old.key
+            && self.has_same_inputs(old)
+    }
+}
+
+/// How many successors the entries have, by their ids. Those without any are left out.
+pub(super) fn count_successors(entries: &[Arc<Entry>]) -> BTreeMap<ContentId, usize> {
+    let mut old_by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for old in entries.iter().filter(|it| it.former.is_none()) {
+        old_by_key.entry(old.key).or_default().push(old);
+    }
+    let mut counts = BTreeMap::new();
+    for new in entries {
+        let same_call = new.former.and_then(|key| old_by_key.get(&key)).into_iter().flatten();
+        for old in same_call.filter(|old| new.succeeds(old)) {
+            *counts.entry(old.id).or_default() += 1;
+        }
+    }
+    counts
+}
+
+/// Removes the entries that have lost a successor, since they would bring its answer back.
+pub(super) fn remove_orphans(entries: &mut Vec<Arc<Entry>>, before: &BTreeMap<ContentId, usize>) {
+    let now = count_successors(entries);
+    entries.retain(|it| it.former.is_some() || now.get(&it.id) >= before.get(&it.id));
+}
