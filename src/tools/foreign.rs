@@ -14,6 +14,7 @@ use super::encoding::{Any, Encoded};
 use super::function::Function;
 use super::identity::Identity;
 use super::question::Answered;
+use super::tape::FormerIdentity;
 use super::variants::{Catalog, Running};
 pub(crate) use super::variants::{Sent, Variant};
 use super::workspace::{Choice, Variables, Workspace};
@@ -52,6 +53,8 @@ pub(crate) struct Foreign {
 pub(crate) struct Former {
     pub(crate) identity: String,
     pub(crate) keys: Vec<Encoded>,
+    /// See [`FormerIdentity::is_doubtful`].
+    pub(crate) is_doubtful: bool,
 }
 
 /// What a program says of one call.
@@ -123,7 +126,9 @@ impl Foreign {
                 Ok(Reply { status: Status::Exit(1), ..Reply::ok("null") })
             })
         });
-        let former = former.map(|it| Arc::new(self.identity_with(&it.identity, &it.keys)));
+        let former = former.map(|Former { identity, keys, is_doubtful }| {
+            Arc::new(FormerIdentity { identity: self.identity_with(&identity, &keys), is_doubtful })
+        });
         let own = self.into_variant();
         let mut tool = Tool {
             class: own.class.clone(),

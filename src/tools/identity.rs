@@ -140,7 +140,11 @@ impl Identity {
 
     /// Whether c804c23 may have had this tool.
     pub(super) fn has_former(&self) -> bool {
-        self.sample == 0 && self.definition.path != FOREIGN
+        self.sample == 0 && !self.is_foreign()
+    }
+
+    pub(super) fn is_foreign(&self) -> bool {
+        self.definition.path == FOREIGN
     }
 
     pub(super) fn set_explicit(&mut self, explicit: &str) {

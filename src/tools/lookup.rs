@@ -28,7 +28,7 @@ use super::call::command;
 use super::encoding::Encoded;
 use super::identity::{ASKS_AGAIN, Identity};
 use super::nested::DefinitionsByName;
-use super::question::{Answered, CallStack, MAX_CHAIN_LEN, Question};
+use super::question::{Answered, MAX_CHAIN_LEN, Question};
 use super::run::{Returned, Run};
 use super::tape::Tape;
 use super::variants::{self, outer};
@@ -233,13 +233,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Asked, EvalError> {
         let request = self.checked_identity()?.request(&self.host, may_record).await?;
         let first = Question::first(self, request, arguments.bytes.clone())?;
-        let mut former = None;
-        if let Some(identity) = &self.former {
-            let request = identity.request(&self.host, false).await?;
-            // Nothing runs for this question, so it closes no circle.
-            let alone = Self { callers: CallStack::default(), ..self.clone() };
-            former = Some(Box::new(Question::first(&alone, request, arguments.bytes.clone())?));
-        }
+        let former = match self.host.tape_path() {
+            Some(_) => Box::pin(self.former_question(&first, &arguments)).await?.map(Box::new),
+            None => None,
+        };
         Ok(Asked {
             first,
             former,

@@ -67,7 +67,7 @@ pub use self::miss::{Miss, Nearest, NoAnswer};
 pub use self::notes::{Notes, Sources};
 pub use self::placement::Offered;
 use self::question::CallStack;
-use self::tape::Tape;
+use self::tape::{FormerIdentity, Tape};
 use self::variants::{Catalog, Running, Variant};
 use self::workspace::{Choice, Workspace};
 use crate::client::stream_reader::Source;
@@ -88,7 +88,7 @@ pub struct Tool<A, T, E> {
     /// An error if a key cannot be encoded, which is reported when the tool is called.
     identity: Result<Identity, EvalError>,
     /// Its identity on tapes of 0.1, if another program runs it.
-    former: Option<Arc<Identity>>,
+    former: Option<Arc<FormerIdentity>>,
     /// Whether and how answers may be reused. The default, `Portable`, means that every machine
     /// computes the same answer. Set by [`Self::pure`], [`Self::observed`] and so on.
     class: Class,

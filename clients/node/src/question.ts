@@ -74,7 +74,9 @@ export class Question {
   get formerKey(): string | undefined {
     const { identity, key, isMemoised } = this.#tool;
     if (!isMemoised || this.#tape === undefined) return undefined;
-    return `[${JSON.stringify(identity.former)},[${key?.json ?? ""}]]`;
+    const hasChanged = !!key && key.json !== this.#keys[0];
+    const fields = JSON.stringify({ identity: identity.former, doubtful: hasChanged });
+    return `{"keys":[${key?.json ?? ""}],${fields.slice(1)}`;
   }
 
   /** Throws if the caller may have changed the arguments. */

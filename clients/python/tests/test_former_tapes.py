@@ -6,7 +6,7 @@ from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
-from support import ran
+from support import python, ran
 
 from evalmesh import Call, Missing, tool
 
@@ -131,3 +131,32 @@ def test_an_entry_that_may_be_of_other_arguments_is_only_replayed_and_only_if_ol
     make_old()
     assert [replayed(berlin), zone(berlin), replayed(berlin)] == ["UTC+01:00", "CET", "CET"]
     assert zone(plain) == replayed(plain) == "UTC+01:00"
+
+
+def test_a_key_that_has_changed_does_not_get_the_old_entry_of_its_first_value():
+    def chosen() -> str:
+        return settings["model"]
+
+    settings = {"model": "small"}
+    options = {"observed": True, "version": 1, "key": settings, "tape": TAPE}
+    tool(identity=f"python:{__name__}.{chosen.__qualname__}", **options)(chosen)()
+    make_old()
+    present = tool(**options)(chosen)
+    assert present.options(policy="replay")() == "small"
+    settings["model"] = "large"
+    assert present() == "large"
+
+
+def test_the_former_key_has_the_source_as_it_was_at_the_definition():
+    source = """
+@evalmesh.tool(pure=True, tape="tape.jsonl", policy="write-only")
+def saved():
+    return 1
+if {}:
+    open(__file__, "w").close()
+saved()
+"""
+    TAPE.unlink()
+    for is_saved in (False, True):
+        python(source.format(is_saved))
+    assert len({it["former"] for it in lines()}) == 1

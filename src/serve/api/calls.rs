@@ -116,10 +116,17 @@ fn invalid(error: impl std::fmt::Display) -> ApiError {
 }
 
 fn former(json: &str) -> Result<Former, ApiError> {
-    let (identity, keys): (String, Vec<Any>) = serde_json::from_str(json)
-        .map_err(|_| invalid("`=former` must be a list of an identity and a list of keys"))?;
-    let keys = keys.into_iter().map(Encoded::from_tagged);
-    Ok(Former { identity, keys: keys.collect::<Result<_, _>>().map_err(invalid)? })
+    #[derive(Deserialize)]
+    struct Fields {
+        identity: String,
+        keys: Vec<Any>,
+        #[serde(default)]
+        doubtful: bool,
+    }
+    let Fields { identity, keys, doubtful } = serde_json::from_str(json)
+        .map_err(|error| invalid(format_args!("`=former` is invalid: {error}")))?;
+    let keys = keys.into_iter().map(Encoded::from_tagged).collect::<Result<_, _>>();
+    Ok(Former { identity, keys: keys.map_err(invalid)?, is_doubtful: doubtful })
 }
 
 impl Calls {

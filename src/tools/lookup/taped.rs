@@ -14,7 +14,7 @@ use crate::id::ContentId;
 use crate::request::Class;
 use crate::tools::encoding::Encoded;
 use crate::tools::nested::{Outer, has_unchecked_calls};
-use crate::tools::question::{Answered, Question};
+use crate::tools::question::{Answered, CallStack, Question};
 use crate::tools::run::Run;
 use crate::tools::tape::{Entry, Heading, Keys, Tape, nearest};
 use crate::tools::variants::outer;
@@ -213,6 +213,22 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         self.host.blocking(move || tape.change(remove)).await?.map(|()| true)
     }
 
+    /// The first question of a call on a tape of 0.1, if that is known.
+    pub(super) async fn former_question(
+        &self,
+        first: &Question,
+        arguments: &Encoded,
+    ) -> Result<Option<Question>, EvalError> {
+        if !self.checked_identity()?.is_foreign() {
+            return Ok(Some(first.clone()));
+        }
+        let Some(former) = &self.former else { return Ok(None) };
+        let request = former.identity.request(&self.host, false).await?;
+        // Nothing runs for this question, so it closes no circle.
+        let alone = Self { callers: CallStack::default(), ..self.clone() };
+        Question::first(&alone, request, arguments.bytes.clone()).map(Some)
+    }
+
     fn heading(&self, asked: &Asked) -> Result<Heading, EvalError> {
         Ok(Heading::new(self.checked_identity()?, &asked.arguments))
     }
@@ -232,11 +248,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         };
         let intact = entries.iter().filter(|entry| is_intact(entry)).collect();
         let mut found = Search::new(intact, is_replay).find(self, asked.keys()).await?;
-        let identity = self.checked_identity()?;
-        if asked.may_run && self.former.as_ref().is_some_and(|it| it.explicit == identity.explicit)
-        {
-            // The former key is also the present one of other arguments, such as the same time
-            // without a zone. Their entry will do only if there is no way to get a better one.
+        if asked.may_run && self.former.as_ref().is_some_and(|former| former.is_doubtful) {
+            // The old entry will do only if there is no way to get a better one.
             let doubtful = found.matches.extract_if(.., |it| it.entry.key != asked.first.id);
             found.outdated.extend(doubtful);
         }

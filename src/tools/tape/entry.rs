@@ -109,7 +109,7 @@ struct Line {
     /// The id of the full question, if that is another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     id: Option<String>,
-    /// The key of the call in version 0.1, if the client has sent one.
+    /// The key of the call in version 0.1; see `former`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     former: Option<String>,
 }

@@ -166,7 +166,9 @@ impl Tape {
             let damaged = |why| self.error(&format!("is damaged in line {number}"), why);
             Entry::parse(line).map(Arc::new).map_err(damaged)
         });
-        entries.collect()
+        let mut entries = entries.collect::<Result<_, _>>()?;
+        former::remove_duplicates(&mut entries);
+        Ok(entries)
     }
 
     /// Begins an attempt, before the search for the entries that it replaces.

@@ -1,21 +1,30 @@
-//! Entries that the Python and TypeScript clients of 0.1 have recorded, under other keys.
+//! The entries that version 0.1 has recorded.
 //!
-//! Today's clients send that *former key* with each call, and their entries name it. So a tape
-//! shows which of its entries are of one call, also after a merge.
+//! A call has a *former key*, which for most Python and TypeScript tools is not its present one.
+//! Today's entries name it, and those of 0.1 do not. So a tape shows which of its entries are old,
+//! and which are of one call, also after a merge.
 //!
-//! Invariant: once an entry of 0.1 has a successor, it never answers such a client again. If their
-//! answers are equal it stays, to lead the entries that have used it to that successor.
+//! Invariant: once an old entry has a successor, it answers only clients of 0.1. If their answers
+//! are equal it stays, to lead the entries that have used it to that successor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Entry;
 use crate::id::ContentId;
+use crate::tools::identity::Identity;
+
+/// The identity that a tool of another program had in 0.1.
+pub(in crate::tools) struct FormerIdentity {
+    pub(in crate::tools) identity: Identity,
+    /// Whether its entry may well be of another call, as after a change of the tool's key.
+    pub(in crate::tools) is_doubtful: bool,
+}
 
 /// The keys under which a call may have entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::tools) enum Keys {
-    /// The caller knows of no former key.
+    /// The caller knows of no former key: a client of 0.1, or the model proxy.
     Present(ContentId),
     Both {
         present: ContentId,
@@ -55,10 +64,7 @@ impl Keys {
 impl Entry {
     /// Whether `old` is an entry of 0.1 whose place this one takes.
     pub(super) fn succeeds(&self, old: &Self) -> bool {
-        old.former.is_none()
-            && self.former == Some(old.key)
-            && self.key != old.key
-            && self.has_same_inputs(old)
+        old.former.is_none() && self.former == Some(old.key) && self.has_same_inputs(old)
     }
 }
 
@@ -82,4 +88,11 @@ pub(super) fn count_successors(entries: &[Arc<Entry>]) -> BTreeMap<ContentId, us
 pub(super) fn remove_orphans(entries: &mut Vec<Arc<Entry>>, before: &BTreeMap<ContentId, usize>) {
     let now = count_successors(entries);
     entries.retain(|it| it.former.is_some() || now.get(&it.id) >= before.get(&it.id));
+}
+
+/// Removes the old entries whose successor has the same id, as a merge leaves them.
+pub(super) fn remove_duplicates(entries: &mut Vec<Arc<Entry>>) {
+    let new: BTreeSet<_> =
+        entries.iter().filter(|it| it.former.is_some()).map(|it| it.id).collect();
+    entries.retain(|it| it.former.is_some() || !new.contains(&it.id));
 }

@@ -14,4 +14,4 @@ pub(super) use self::attempt::{Added, Attempt, Replaced, Unconfirmed};
 pub(super) use self::choice::Choice;
 pub(super) use self::entry::{Entry, Heading};
 pub(super) use self::file::Tape;
-pub(super) use self::former::Keys;
+pub(super) use self::former::{FormerIdentity, Keys};

@@ -222,3 +222,40 @@ async fn a_refresh_reaches_an_entry_that_was_recorded_while_a_sample_existed() {
         assert!(saying("").lookup(&"file".to_owned()).await.is_err());
     }
 }
+
+/// Makes the entries look like those of 0.1.
+fn make_old(tape: &Path) {
+    let without_former = |line: &str| match line.split_once(r#","former":"#) {
+        Some((start, _)) => format!("{start}}}\n"),
+        None => format!("{line}\n"),
+    };
+    let text: String =
+        fs::read_to_string(tape).expect("a tape").lines().map(without_former).collect();
+    fs::write(tape, text).expect("a directory");
+}
+
+#[tokio::test]
+async fn an_old_entry_does_not_return_when_its_successor_is_outdated() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let tape = top.path().join("tape");
+    // As in 0.1, the entry does not say how the tool of another node is defined.
+    let other = Node::builder().start().unwrap();
+    value(&outer(&node, model(&other, 1, "small")).tape(&tape)).await;
+    make_old(&tape);
+    let taped = |version| outer(&node, model(&node, version, "small")).tape(&tape);
+    assert_eq!(value(&taped(2).with(Policy::Replay)).await, "small 1");
+    assert_eq!(origin(&taped(1)).await, Origin::Computed);
+    assert!(miss(&taped(2)).await.contains("the definition of the tool model"));
+}
+
+#[tokio::test]
+async fn a_merge_does_not_bring_an_old_entry_back() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let [old, new, merged] = ["old", "new", "merged"].map(|name| top.path().join(name));
+    let taped = |says, tape: &Path| agent(&node, "a", says).in_dir(top.path()).tape(tape);
+    value(&taped("old", &old)).await;
+    make_old(&old);
+    value(&taped("new", &new)).await;
+    merge(&merged, [&old, &new]);
+    assert_eq!(value(&taped("unused", &merged)).await, "new");
+}

@@ -341,13 +341,17 @@ class Definition:
         own = [it for it in kinds if self.identity.home.has_class(it) or it in _codecs.registered]
         return {it: code for it in own if (code := self.identity.code(it))}
 
-    def former_key(self) -> str:
+    def former_key(self, body: dict[str, Any]) -> str:
         """The identity and keys of version 0.1, for the entries of its tapes."""
-        return to_json([self.identity.former(), self._former_keys])
+        identity, keys = self.identity.former, self._former_keys
+        # Then it is also the present key of arguments without the hidden state.
+        is_ambiguous = identity == body["identity"] and keys != body["keys"]
+        is_doubtful = is_ambiguous or self.identity.has_changed_key()
+        return to_json({"identity": identity, "keys": keys, "doubtful": is_doubtful})
 
     def former_request(self, body: dict[str, Any]) -> dict[str, Any] | None:
         """The request that finds a node's answer of version 0.1, if that is another one."""
-        former = {**body, "identity": self.identity.former(), "keys": self._former_keys}
+        former = {**body, "identity": self.identity.former, "keys": self._former_keys}
         if former == body or not self.identity.given.is_memoised:
             return None
         # Then it is also the present key of arguments without the hidden state.

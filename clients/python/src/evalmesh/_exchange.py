@@ -172,7 +172,7 @@ class Exchange:
         if self._is_taped():
             env["=secrets"] = to_json(_models.secrets(os.environ) | self._ignored_texts())
             if self.is_memoised:
-                env["=former"] = self.tool.former_key()
+                env["=former"] = self.tool.former_key(self.request)
         body["env"] = env | {"=copy": self.tool.copy, "=parameters": ",".join(self.tool.keyed)}
         return body
 

@@ -84,13 +84,16 @@ class Identity:
         """With a `version`, what tells the function from others of its qualified name."""
         if given.identity is None and given.version is not None and given.is_memoised:
             self.parts = _parts(inner, given.has_name)
-        self._source_hash = ""
+        self.former = self.base
+        """The identity in version 0.1. It has the source on disk, which may change later."""
+        if given.version is None and given.is_memoised:
+            self.former += f" {_former.source_hash(inner)}"
         # The digest of the `key` with the secrets that its objects hide, if they hide any.
         self._secrets = ""
         self._walked: dict[type | None, Code] = {}
         self._key = key
         self._keys = [] if key is None else self._encode_key()
-        self._keys_text = to_json(self._keys)
+        self._keys_text = self._first_keys_text = to_json(self._keys)
 
     def has_namesake(self) -> bool:
         """Whether another `def` in the same run of its file has made a tool with the same keys."""
@@ -172,12 +175,9 @@ class Identity:
                     implied.append(f" {name}={to_json(in_order(default))}")
         return self.text(is_taped) + "".join(implied)
 
-    def former(self) -> str:
-        """The identity in version 0.1."""
-        if self.given.version is not None:
-            return self.base
-        self._source_hash = self._source_hash or _former.source_hash(self._inner)
-        return f"{self.base} {self._source_hash}"
+    def has_changed_key(self) -> bool:
+        """Whether the `key` of the last request is not that of the definition."""
+        return self._keys_text != self._first_keys_text
 
     def code(self, of: type | None = None) -> Code | None:
         """The function and its result's class, or else the class of an argument.
