@@ -50,6 +50,11 @@ def as_in_0_1(function):
     return tool(observed=True, version=1, identity=identity)(function)
 
 
+def present_tools(leaf_policy="normal"):
+    policies = {leaf: leaf_policy, middle: "normal", top: "normal"}
+    return {it: tool(observed=True, version=1, policy=policies[it])(it) for it in policies}
+
+
 def ask(function, policy="normal"):
     return world["get"](function).options(tape=TAPE, policy=policy)()
 
@@ -70,8 +75,7 @@ def _old_tape(node, monkeypatch):
     with pytest.warns(match="defined while it runs"):
         ask(top)
     make_old()
-    tools = {it: tool(observed=True, version=1)(it) for it in (leaf, middle, top)}
-    world.update(answer="new", get=tools.get)
+    world.update(answer="new", get=present_tools().get)
     ran.clear()
     yield
     world.clear()
@@ -89,9 +93,9 @@ def test_an_equal_answer_keeps_the_entries_above_it_until_it_is_forgotten():
     assert misses(middle) and misses(top)
 
 
-@pytest.mark.parametrize("is_top_new", [False, True])
-def test_a_merged_entry_outdates_those_that_have_used_the_old_one(is_top_new):
-    if is_top_new:
+@pytest.mark.parametrize("is_copied", [False, True])
+def test_a_merged_entry_outdates_those_that_have_used_the_old_one(is_copied):
+    if is_copied:
         ask(top)
     ours = lines()
     TAPE.unlink()
@@ -99,6 +103,21 @@ def test_a_merged_entry_outdates_those_that_have_used_the_old_one(is_top_new):
     write([*ours, *lines()])
     assert ask(leaf, "replay") == "new" and misses(top)
     assert ask(top) == ask(top, "replay") == "new"
+
+
+@pytest.mark.parametrize("policy", ["normal", "replay"])
+def test_new_entries_do_not_need_the_old_ones_that_they_have_used(policy):
+    world["get"] = present_tools(policy).get
+    ask(top)
+    write(it for it in lines() if "former" in it)
+    assert ask(top, "replay") == ask(leaf, "replay") == "old"
+    assert ran == ["top", "middle"]
+
+
+@pytest.mark.parametrize("policy", ["replay", "once", "read-only"])
+def test_a_policy_that_does_not_record_copies_no_entry(policy):
+    before = TAPE.read_text()
+    assert (ask(leaf, policy), TAPE.read_text()) == ("old", before)
 
 
 def test_an_entry_for_other_inputs_leaves_the_old_one():

@@ -135,7 +135,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             found = find().await?;
         }
         if reads && let Some(hit) = self.hit_among(&found, &asked)? {
-            let question = hit.question(&asked, &self.as_outer()?)?;
+            let question = self.question_of_hit(tape, hit, &asked, records).await?;
             return Ok((hit.entry.reply.clone(), Origin::Disk, Some(question)));
         }
         if !plan.runs {
@@ -168,6 +168,34 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
         }
         Ok(run.on_tape(tape, self.heading(&asked)?, attempt, turn).await?)
+    }
+
+    /// The question on which a caller comes to depend. A recording first copies a client's entry of
+    /// 0.1 to the present key: the two keys change with different edits, so the old id would not
+    /// lead to later answers of this call.
+    async fn question_of_hit(
+        &self,
+        tape: Arc<Tape>,
+        hit: &Match,
+        asked: &Asked,
+        records: bool,
+    ) -> Result<Question, EvalError> {
+        let found = hit.question(asked, &self.as_outer()?)?;
+        let Some(former) = &self.former else { return Ok(found) };
+        let is_recording = records || former.has_recording_caller;
+        if hit.entry.former.is_some() || former.is_doubtful || !is_recording {
+            return Ok(found);
+        }
+        let present = asked.first.extended(hit.entry.inputs.clone())?;
+        let present =
+            Question { chosen: found.chosen.clone(), ..present.with_tools(hit.tools.clone()) };
+        let old = Arc::clone(&hit.entry);
+        let adopt = move || tape.adopt(&old, &present).map(|()| present);
+        Ok(self.host.blocking(adopt).await?.unwrap_or_else(|why| {
+            // The answer is right all the same, as on a read-only disk.
+            tracing::info!(why, "an entry of 0.1 keeps its key");
+            found
+        }))
     }
 
     /// The entry that answers the call. One whose nested calls cannot be checked answers only a

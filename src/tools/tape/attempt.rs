@@ -70,7 +70,7 @@ impl Attempt {
         let has_same_tools = || !old.choice.differs_from(&new.choice);
         let differs = || old.reply.answer() != new.reply.answer();
         if new.succeeds(old) {
-            return differs() || old.id == new.id;
+            return differs();
         }
         if !self.is_refresh && !differs() {
             // The entries of outer tools may name it.

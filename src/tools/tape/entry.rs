@@ -112,6 +112,8 @@ struct Line {
     /// The key of the call in version 0.1; see `former`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     former: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    copied: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -126,6 +128,8 @@ pub(in crate::tools) struct Entry {
     pub(in crate::tools) key: ContentId,
     pub(in crate::tools) id: ContentId,
     pub(in crate::tools) former: Option<ContentId>,
+    /// Whether it was made from an entry of 0.1, and not by a run.
+    pub(in crate::tools) is_copy: bool,
     pub(in crate::tools) inputs: Fingerprints,
     pub(in crate::tools) choice: Choice,
     pub(in crate::tools) reply: Reply,
@@ -209,6 +213,20 @@ impl Entry {
             key: question.first.to_string(),
             id: (question.id != question.first).then(|| question.id.to_string()),
             former: former.map(|key| key.to_string()),
+            copied: false,
+        };
+        Self::parse(&serde_json::to_string(&line).map_err(|error| error.to_string())?)
+    }
+
+    /// The successor of an entry of 0.1 that has the same answer, for its present question.
+    pub(super) fn copied_to(&self, question: &Question) -> Result<Self, String> {
+        let line: Line = serde_json::from_str(&self.text).map_err(|error| error.to_string())?;
+        let line = Line {
+            key: question.first.to_string(),
+            id: (question.id != question.first).then(|| question.id.to_string()),
+            former: Some(self.key.to_string()),
+            copied: true,
+            ..line
         };
         Self::parse(&serde_json::to_string(&line).map_err(|error| error.to_string())?)
     }
@@ -234,6 +252,7 @@ impl Entry {
             key: id(&line.key)?,
             id: id(line.id.as_ref().unwrap_or(&line.key))?,
             former: line.former.as_deref().map(id).transpose()?,
+            is_copy: line.copied,
             inputs: line.inputs.into_iter().map(input).collect::<Result<_, _>>()?,
             choice: line.asked,
             reply,

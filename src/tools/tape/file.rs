@@ -265,6 +265,7 @@ impl Tape {
         let mut entries = self.entries()?.to_vec();
         let successors = former::count_successors(&entries);
         let changed = change(&mut entries);
+        former::remove_duplicates(&mut entries);
         former::remove_orphans(&mut entries, &successors);
         entries.sort_by(|one, other| one.text.cmp(&other.text));
         let mut text = header() + "\n";

@@ -10,15 +10,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Entry;
+use super::{Entry, Tape};
 use crate::id::ContentId;
 use crate::tools::identity::Identity;
+use crate::tools::question::Question;
 
 /// The identity that a tool of another program had in 0.1.
 pub(in crate::tools) struct FormerIdentity {
     pub(in crate::tools) identity: Identity,
     /// Whether its entry may well be of another call, as after a change of the tool's key.
     pub(in crate::tools) is_doubtful: bool,
+    /// Whether the call is nested in a run that will be recorded.
+    pub(in crate::tools) has_recording_caller: bool,
 }
 
 /// The keys under which a call may have entries.
@@ -68,6 +71,20 @@ impl Entry {
     }
 }
 
+impl Tape {
+    /// Copies an old entry to its present question, unless it was removed or replaced meanwhile.
+    pub(in crate::tools) fn adopt(&self, old: &Entry, question: &Question) -> Result<(), String> {
+        let new = Arc::new(old.copied_to(question)?);
+        let add = |entries: &mut Vec<Arc<Entry>>| {
+            let is_there = entries.iter().any(|it| it.text == old.text);
+            if is_there && !entries.iter().any(|it| it.former.is_some() && it.id == new.id) {
+                entries.push(new);
+            }
+        };
+        self.change(add).map_err(|error| error.to_string())
+    }
+}
+
 /// How many successors the entries have, by their ids. Those without any are left out.
 pub(super) fn count_successors(entries: &[Arc<Entry>]) -> BTreeMap<ContentId, usize> {
     let mut old_by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -90,9 +107,18 @@ pub(super) fn remove_orphans(entries: &mut Vec<Arc<Entry>>, before: &BTreeMap<Co
     entries.retain(|it| it.former.is_some() || now.get(&it.id) >= before.get(&it.id));
 }
 
-/// Removes the old entries whose successor has the same id, as a merge leaves them.
+/// Removes the old entries whose successor has the same id, and the copies whose call has run.
 pub(super) fn remove_duplicates(entries: &mut Vec<Arc<Entry>>) {
     let new: BTreeSet<_> =
         entries.iter().filter(|it| it.former.is_some()).map(|it| it.id).collect();
     entries.retain(|it| it.former.is_some() || !new.contains(&it.id));
+
+    let mut runs_by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for run in entries.iter().filter(|it| it.former.is_some() && !it.is_copy) {
+        runs_by_key.entry(run.key).or_default().push(Arc::clone(run));
+    }
+    let has_run = |copy: &Entry| {
+        runs_by_key.get(&copy.key).into_iter().flatten().any(|run| run.has_same_inputs(copy))
+    };
+    entries.retain(|it| !(it.is_copy && has_run(it)));
 }
