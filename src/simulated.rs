@@ -16,7 +16,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use crate::error::EvalError;
@@ -50,6 +50,29 @@ impl Statics {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let value = all.entry(TypeId::of::<T>()).or_insert_with(|| Arc::new(T::default()));
         Arc::clone(value).downcast().expect("it is stored under its type")
+    }
+}
+
+/// A function that is told the wall clock, in microseconds since 1970.
+pub(crate) type ClockWatcher = dyn Fn(u64) + Send + Sync;
+
+/// Those that are called about once a second, unless their process is paused. A timer
+/// for that would keep the simulator from skipping idle time.
+#[derive(Default)]
+pub(crate) struct ClockWatchers(Mutex<Vec<Weak<ClockWatcher>>>);
+
+impl ClockWatchers {
+    /// It is called until it is dropped.
+    pub(crate) fn add(&self, watcher: &Arc<ClockWatcher>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(watcher));
+    }
+
+    pub(crate) fn tell(&self, unix_micros: u64) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|watcher| watcher.strong_count() > 0);
+        for watcher in all.iter().filter_map(Weak::upgrade) {
+            watcher(unix_micros);
+        }
     }
 }
 

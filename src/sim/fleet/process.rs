@@ -18,7 +18,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeMetrics};
 
 use super::trace::Context;
-use crate::simulated::{self, Process as _};
+use crate::simulated::{self, ClockWatchers, Process as _};
 
 pub(super) struct Process<'a> {
     context: Arc<Context>,
@@ -33,6 +33,8 @@ pub(super) struct Process<'a> {
     /// The time on the runtime's clock.
     clock: Duration,
     active_at: Duration,
+    /// The second in which its [`ClockWatchers`] were last called.
+    watched_in: u64,
     /// When to look for timers. `None` without tasks.
     check_at: Option<Duration>,
     /// How many more polls may happen before `check_at`.
@@ -97,6 +99,7 @@ impl<'a> Process<'a> {
             tasks: FuturesUnordered::new(),
             woken: Arc::default(),
             clock: Duration::ZERO,
+            watched_in: 0,
             check_at: None,
             polls_left: POLLS_PER_TICK,
             busy_ticks: 0,
@@ -151,6 +154,10 @@ impl<'a> Process<'a> {
         }
         if now > self.clock {
             self.enter(|| ());
+        }
+        if now.as_secs() > self.watched_in {
+            self.watched_in = now.as_secs();
+            self.context.statics().get::<ClockWatchers>().tell(self.context.unix_micros());
         }
         let has_run = self.run_until_idle();
         if has_run {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::client::Host;
 use crate::node::{Pending, unix_micros};
+use crate::simulated::{self, ClockWatcher, ClockWatchers};
 
 /// A busy machine can make a timer this late.
 const MIN_SUSPENSION: Duration = Duration::from_secs(20);
@@ -34,16 +35,28 @@ impl Pulse {
 /// Awaits a run. Also returns how long this process has stood still meanwhile.
 pub(super) async fn watch<T>(host: &Host, run: impl Future<Output = T>) -> (T, Duration) {
     let pulse = Arc::new(Mutex::new(Pulse { last_micros: unix_micros(), slept: Duration::ZERO }));
-    let beat = move || pulse.lock().unwrap_or_else(PoisonError::into_inner).beat(unix_micros());
+    let beat = move |now| pulse.lock().unwrap_or_else(PoisonError::into_inner).beat(now);
     let last_beat = beat.clone();
-    // In a task of its own, since the tool may block its thread.
-    let _beating = Pending::<()>::spawn(host.own_runtime(), async move {
+    let watcher: Arc<ClockWatcher> = Arc::new(move |now| {
+        beat(now);
+    });
+    let _beating = if let Some(process) = simulated::current() {
+        process.statics().get::<ClockWatchers>().add(&watcher);
+        None
+    } else {
+        Some(keep_beating(host, Arc::clone(&watcher)))
+    };
+    (run.await, last_beat(unix_micros()))
+}
+
+/// In a task of its own, since the tool may block its thread.
+fn keep_beating(host: &Host, beat: Arc<ClockWatcher>) -> Pending<()> {
+    Pending::spawn(host.own_runtime(), async move {
         loop {
             tokio::time::sleep(BEAT).await;
-            beat();
+            beat(unix_micros());
         }
-    });
-    (run.await, last_beat())
+    })
 }
 
 #[cfg(test)]
