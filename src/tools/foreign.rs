@@ -126,7 +126,9 @@ impl Foreign {
                 Ok(Reply { status: Status::Exit(1), ..Reply::ok("null") })
             })
         });
-        let has_recording_caller = parent.is_some_and(|it| it.is_memoised() && it.host.records());
+        let has_recording_caller = parent.is_some_and(|it| {
+            it.is_memoised() && it.host.tape_path().is_some() && it.host.records()
+        });
         let former = former.map(|Former { identity, keys, is_doubtful }| {
             let identity = self.identity_with(&identity, &keys);
             Arc::new(FormerIdentity { identity, is_doubtful, has_recording_caller })

@@ -120,6 +120,27 @@ def test_a_policy_that_does_not_record_copies_no_entry(policy):
     assert (ask(leaf, policy), TAPE.read_text()) == ("old", before)
 
 
+def test_a_caller_without_the_tape_copies_no_entry():
+    before, replayed = TAPE.read_text(), world["get"](leaf).options(tape=TAPE, policy="replay")
+    world.clear()
+    caller = tool(observed=True, version=1, key=None, name="untaped")(lambda: replayed())
+    assert (caller(), TAPE.read_text()) == ("old", before)
+
+
+def test_a_copy_gives_way_to_a_refresh_by_0_1():
+    ask(leaf)
+    write(it if "copied" in it else it | {"value": "refreshed"} for it in lines())
+    assert [ask(leaf, "replay"), ask(top), ask(top, "replay")] == ["refreshed"] * 3
+
+
+def test_a_new_entry_wins_even_if_it_names_another_former_key():
+    old = lines()
+    ask(leaf, "write-only")
+    write([*old, *(it | {"former": it["key"]} for it in lines() if "former" in it)])
+    assert ask(leaf) == "new"
+    assert world["get"](leaf).options(tape=TAPE).forget() and misses(leaf)
+
+
 def test_an_entry_for_other_inputs_leaves_the_old_one():
     Path("input").write_text("other ")
     assert ask(top) == "other new"

@@ -232,13 +232,20 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
     ) -> Result<bool, EvalError> {
         tape.forget_runs(asked.first.id);
-        let ids = self.find_on(&tape, asked, false).await?.ids();
-        if ids.is_empty() {
-            return Ok(false);
+        let mut has_removed = false;
+        // The second pass is for an entry of 0.1 that a new one has hidden.
+        for _ in 0..2 {
+            let ids = self.find_on(&tape, asked, false).await?.ids();
+            if ids.is_empty() {
+                break;
+            }
+            let remove =
+                move |entries: &mut Vec<Arc<Entry>>| entries.retain(|it| !ids.contains(&it.id));
+            let tape = Arc::clone(&tape);
+            self.host.blocking(move || tape.change(remove)).await??;
+            has_removed = true;
         }
-        let remove =
-            move |entries: &mut Vec<Arc<Entry>>| entries.retain(|it| !ids.contains(&it.id));
-        self.host.blocking(move || tape.change(remove)).await?.map(|()| true)
+        Ok(has_removed)
     }
 
     /// The first question of a call on a tape of 0.1, if that is known.

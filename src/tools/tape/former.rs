@@ -55,7 +55,13 @@ impl Keys {
                 entry.key == present
             }
             (Self::Both { present, former }, None) => {
-                (entry.key == present || entry.key == former) && is_current(entry)
+                // A new entry names another former key after an edit that only 0.1 counted.
+                let is_later = |new: &&Arc<Entry>| {
+                    new.key == present && new.former.is_some() && new.has_same_inputs(entry)
+                };
+                (entry.key == present || entry.key == former)
+                    && is_current(entry)
+                    && !entries.iter().any(is_later)
             }
             (Self::Former(former), Some(named)) => named == former || entry.key == former,
             (Self::Former(former), None) => entry.key == former && is_current(entry),
@@ -69,6 +75,10 @@ impl Entry {
     pub(super) fn succeeds(&self, old: &Self) -> bool {
         old.former.is_none() && self.former == Some(old.key) && self.has_same_inputs(old)
     }
+
+    fn contradicts(&self, old: &Self) -> bool {
+        self.succeeds(old) && self.reply.answer() != old.reply.answer()
+    }
 }
 
 impl Tape {
@@ -78,6 +88,8 @@ impl Tape {
         let add = |entries: &mut Vec<Arc<Entry>>| {
             let is_there = entries.iter().any(|it| it.text == old.text);
             if is_there && !entries.iter().any(|it| it.former.is_some() && it.id == new.id) {
+                // A merge may have left other answers, which would displace the copy.
+                entries.retain(|other| !new.contradicts(other));
                 entries.push(new);
             }
         };
@@ -85,40 +97,52 @@ impl Tape {
     }
 }
 
-/// How many successors the entries have, by their ids. Those without any are left out.
-pub(super) fn count_successors(entries: &[Arc<Entry>]) -> BTreeMap<ContentId, usize> {
-    let mut old_by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for old in entries.iter().filter(|it| it.former.is_none()) {
-        old_by_key.entry(old.key).or_default().push(old);
-    }
+/// How many successors the old entries have, by their lines. Those without any are left out.
+pub(super) fn count_successors(entries: &[Arc<Entry>]) -> BTreeMap<String, usize> {
+    let by_key = ByKey::new(entries);
     let mut counts = BTreeMap::new();
     for new in entries {
-        let same_call = new.former.and_then(|key| old_by_key.get(&key)).into_iter().flatten();
-        for old in same_call.filter(|old| new.succeeds(old)) {
-            *counts.entry(old.id).or_default() += 1;
+        for old in by_key.get(new.former).filter(|old| new.succeeds(old)) {
+            *counts.entry(old.text.clone()).or_default() += 1;
         }
     }
     counts
 }
 
 /// Removes the entries that have lost a successor, since they would bring its answer back.
-pub(super) fn remove_orphans(entries: &mut Vec<Arc<Entry>>, before: &BTreeMap<ContentId, usize>) {
+pub(super) fn remove_orphans(entries: &mut Vec<Arc<Entry>>, before: &BTreeMap<String, usize>) {
     let now = count_successors(entries);
-    entries.retain(|it| it.former.is_some() || now.get(&it.id) >= before.get(&it.id));
+    entries.retain(|it| now.get(&it.text) >= before.get(&it.text));
 }
 
-/// Removes the old entries whose successor has the same id, and the copies whose call has run.
+/// Removes the copies whose call has run since, in either version, and then the old entries whose
+/// successor has the same id.
 pub(super) fn remove_duplicates(entries: &mut Vec<Arc<Entry>>) {
+    let by_key = ByKey::new(entries);
+    let has_run = |copy: &Entry| {
+        let is_new_run = |it: &Entry| it.former.is_some() && !it.is_copy;
+        by_key.get(Some(copy.key)).any(|it| is_new_run(it) && it.has_same_inputs(copy))
+            || by_key.get(copy.former).any(|old| copy.contradicts(old))
+    };
+    entries.retain(|it| !(it.is_copy && has_run(it)));
+
     let new: BTreeSet<_> =
         entries.iter().filter(|it| it.former.is_some()).map(|it| it.id).collect();
     entries.retain(|it| it.former.is_some() || !new.contains(&it.id));
+}
 
-    let mut runs_by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for run in entries.iter().filter(|it| it.former.is_some() && !it.is_copy) {
-        runs_by_key.entry(run.key).or_default().push(Arc::clone(run));
+struct ByKey(BTreeMap<ContentId, Vec<Arc<Entry>>>);
+
+impl ByKey {
+    fn new(entries: &[Arc<Entry>]) -> Self {
+        let mut by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for entry in entries {
+            by_key.entry(entry.key).or_default().push(Arc::clone(entry));
+        }
+        Self(by_key)
     }
-    let has_run = |copy: &Entry| {
-        runs_by_key.get(&copy.key).into_iter().flatten().any(|run| run.has_same_inputs(copy))
-    };
-    entries.retain(|it| !(it.is_copy && has_run(it)));
+
+    fn get(&self, key: Option<ContentId>) -> impl Iterator<Item = &Arc<Entry>> {
+        key.and_then(|key| self.0.get(&key)).into_iter().flatten()
+    }
 }
