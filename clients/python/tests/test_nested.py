@@ -603,3 +603,15 @@ def test_a_call_in_an_older_context_keeps_its_caller_from_being_cached():
     outer = tool(pure=True, version=1, key=None, name="detaching")(lambda: older.run(inner))
     with pytest.warns(match="in another context"):
         assert outer.answer().id is None
+
+
+def test_a_write_keeps_the_answer_that_a_merge_has_put_first(node, tmp_path):
+    def says(answer, tape):
+        define = tool(observed=True, version=1, identity="merged", key=None, tape=tmp_path / tape)
+        return define(lambda _: answer)
+
+    for answer in ("yes", "no"):
+        says(answer, answer)("ship?")
+    (tmp_path / "both").write_text("".join((tmp_path / it).read_text() for it in ("yes", "no")))
+    merged = says("new", "both")
+    assert [merged("ship?"), merged("other"), merged("ship?")] == ["yes", "new", "yes"]

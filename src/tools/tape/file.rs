@@ -262,12 +262,13 @@ impl Tape {
         fs::create_dir_all(directory).map_err(unwritable)?;
         // The file is replaced, so the lock is on its directory. Not every system allows that.
         let _lock = File::open(directory).and_then(|opened| opened.lock().map(|()| opened));
-        let mut entries = self.entries()?.to_vec();
+        let before = self.entries()?;
+        let mut entries = before.to_vec();
         let successors = former::count_successors(&entries);
         let changed = change(&mut entries);
         former::remove_duplicates(&mut entries);
         former::remove_orphans(&mut entries, &successors);
-        entries.sort_by(|one, other| one.text.cmp(&other.text));
+        sort(&mut entries, &before);
         let mut text = header() + "\n";
         text.extend(entries.iter().flat_map(|entry| [&entry.text, "\n"]));
         let temporary = path.with_extension(format!("{}.new", std::process::id()));
@@ -285,6 +286,28 @@ impl Tape {
 
     fn error(&self, what: &str, why: impl std::fmt::Display) -> EvalError {
         EvalError::Failed(format!("the tape {} {what}: {why}", self.path.display()))
+    }
+}
+
+/// Sorts the lines, but those that one call had `before` keep their order. A merge may have left
+/// several that fit, and the first one must go on answering.
+fn sort(entries: &mut [Arc<Entry>], before: &[Arc<Entry>]) {
+    entries.sort_by(|one, other| one.text.cmp(&other.text));
+    // Of equal lines, the first one counts.
+    let ranks: BTreeMap<&str, usize> =
+        before.iter().enumerate().rev().map(|(rank, it)| (it.text.as_str(), rank)).collect();
+    let mut places_by_key: BTreeMap<ContentId, Vec<usize>> = BTreeMap::new();
+    for (place, entry) in entries.iter().enumerate() {
+        if ranks.contains_key(entry.text.as_str()) {
+            places_by_key.entry(entry.key).or_default().push(place);
+        }
+    }
+    for places in places_by_key.into_values() {
+        let mut of_call: Vec<_> = places.iter().map(|&at| Arc::clone(&entries[at])).collect();
+        of_call.sort_by_key(|it| ranks[it.text.as_str()]);
+        for (place, entry) in places.into_iter().zip(of_call) {
+            entries[place] = entry;
+        }
     }
 }
 
