@@ -216,6 +216,7 @@ impl<'a, 'b> Seed<'a, 'b> {
         repeats: bool,
         is_replay: bool,
     ) -> Result<(), Failure> {
+        let began = crate::simulated::now();
         let first = self.play(faults, is_replay);
         if first.problem.is_none() && !repeats {
             return Ok(());
@@ -223,6 +224,9 @@ impl<'a, 'b> Seed<'a, 'b> {
         let cause = first.problem.as_ref().map(|problem| problem.cause.clone());
         if cause.as_ref().is_some_and(|cause| is_replay || [STUCK, BUSY].contains(&&**cause)) {
             return Err(Failure::of(&self.scenario, &first, faults.len()));
+        }
+        if let Some(problem) = &first.problem {
+            world::report_early(self.scenario.seed, &problem.message, began);
         }
         if let Some(problem) = first.difference(&self.play(faults, false)) {
             let play = Play { problem: Some(problem), ..first };

@@ -20,6 +20,7 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use tokio::sync::oneshot;
 
+pub(super) use self::stall::report_early;
 use super::handle::{Fleet, Order, Shared};
 use super::machine::Machine;
 use super::process::{Process, TICK, whole_ticks};

@@ -12,6 +12,8 @@ use crate::simulated;
 /// A play has stalled if no call has begun for so long, in real and in simulated time.
 const REAL_TIME: Duration = Duration::from_secs(3);
 const SIMULATED_TIME: Duration = Duration::from_secs(20);
+/// From this length on, the further plays of a failed seed are a noticeable wait.
+const SLOW_PLAY: Duration = Duration::from_millis(500);
 const MAX_LISTED: usize = 10;
 
 /// When the trace has last grown.
@@ -50,6 +52,14 @@ impl World<'_> {
             // A test's harness would hold `eprintln` back until the end.
             drop(writeln!(std::io::stderr(), "{}", lines.join("\n")));
         });
+    }
+}
+
+/// Prints the problem of a slow first play, before its seed is repeated and shrunk.
+pub(in crate::sim::fleet) fn report_early(seed: u64, problem: &str, began: Instant) {
+    if simulated::now() >= began + SLOW_PLAY {
+        let notice = format!("evalmesh: seed {seed} has failed, and is being shrunk: {problem}");
+        drop(writeln!(std::io::stderr(), "{notice}"));
     }
 }
 
