@@ -200,3 +200,22 @@ saved()
     for is_saved in (False, True):
         python(source.format(is_saved))
     assert len({it["former"] for it in lines()}) == 1
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_runs_that_have_chosen_other_files_keep_their_entries(is_old):
+    @tool(observed=True, version=1, identity="review", tape=TAPE)
+    def review(call: Call) -> str:
+        return world["runs"].pop(0)(call)
+
+    def session():
+        for text in ("needs a fix", "edited"):
+            Path("input").write_text(text)
+            yield review()
+
+    later = "ok" if is_old else "fine"  # 0.1 ordered its entries by their text alone.
+    world["runs"] = [lambda call: call.read_text("input"), lambda _: later]
+    assert list(session()) == ["needs a fix", later]
+    if is_old:
+        make_old()
+    assert list(session()) == list(session()) == ["needs a fix", later]

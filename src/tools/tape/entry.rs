@@ -162,14 +162,11 @@ impl Entry {
         self.inputs.keys().any(|it| it.kind == RootKind::External && it.name == DOUBT)
     }
 
+    /// Whether both are of one call, and have not found any input different, nested answers aside.
     pub(super) fn may_answer_like(&self, other: &Self) -> bool {
-        self.key == other.key && self.has_same_inputs(other)
-    }
-
-    /// Whether they have not found any input different, nested answers aside.
-    pub(super) fn has_same_inputs(&self, other: &Self) -> bool {
         let mut inputs = self.inputs.iter().filter(|(input, _)| !is_answer(input));
-        inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
+        self.key == other.key
+            && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
     }
 
     /// Whether they have got the same for each file, variable and nested call that both have used.

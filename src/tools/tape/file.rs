@@ -290,21 +290,25 @@ impl Tape {
 }
 
 /// Sorts the lines, but those that one call had `before` keep their order. A merge may have left
-/// several that fit, and the first one must go on answering.
+/// several that fit, and the first one must go on answering. So a new run comes after those that it
+/// might hide, as by having read fewer files.
 fn sort(entries: &mut [Arc<Entry>], before: &[Arc<Entry>]) {
     entries.sort_by(|one, other| one.text.cmp(&other.text));
     // Of equal lines, the first one counts.
     let ranks: BTreeMap<&str, usize> =
         before.iter().enumerate().rev().map(|(rank, it)| (it.text.as_str(), rank)).collect();
+    let may_hide = |new: &Entry| {
+        !new.is_copy && before.iter().any(|old| old.id != new.id && old.may_answer_like(new))
+    };
     let mut places_by_key: BTreeMap<ContentId, Vec<usize>> = BTreeMap::new();
     for (place, entry) in entries.iter().enumerate() {
-        if ranks.contains_key(entry.text.as_str()) {
+        if ranks.contains_key(entry.text.as_str()) || may_hide(entry) {
             places_by_key.entry(entry.key).or_default().push(place);
         }
     }
     for places in places_by_key.into_values() {
         let mut of_call: Vec<_> = places.iter().map(|&at| Arc::clone(&entries[at])).collect();
-        of_call.sort_by_key(|it| ranks[it.text.as_str()]);
+        of_call.sort_by_key(|it| ranks.get(it.text.as_str()).copied().unwrap_or(usize::MAX));
         for (place, entry) in places.into_iter().zip(of_call) {
             entries[place] = entry;
         }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::{Entry, Tape};
 use crate::id::ContentId;
 use crate::tools::identity::Identity;
+use crate::tools::nested::is_answer;
 use crate::tools::question::Question;
 
 /// The identity that a tool of another program had in 0.1.
@@ -57,7 +58,7 @@ impl Keys {
             (Self::Both { present, former }, None) => {
                 // A new entry names another former key after an edit that only 0.1 counted.
                 let is_later = |new: &&Arc<Entry>| {
-                    new.key == present && new.former.is_some() && new.has_same_inputs(entry)
+                    new.key == present && new.former.is_some() && new.covers(entry)
                 };
                 (entry.key == present || entry.key == former)
                     && is_current(entry)
@@ -73,7 +74,18 @@ impl Keys {
 impl Entry {
     /// Whether `old` is an entry of 0.1 whose place this one takes.
     pub(super) fn succeeds(&self, old: &Self) -> bool {
-        old.former.is_none() && self.former == Some(old.key) && self.has_same_inputs(old)
+        old.former.is_none() && self.former == Some(old.key) && self.covers(old)
+    }
+
+    /// Whether `other` fits wherever this one does, nested answers aside. A copy is no news, so it
+    /// stands only for entries with the very same inputs.
+    fn covers(&self, other: &Self) -> bool {
+        self.has_inputs_of(other) && (!self.is_copy || other.has_inputs_of(self))
+    }
+
+    fn has_inputs_of(&self, other: &Self) -> bool {
+        let mut inputs = other.inputs.iter().filter(|(input, _)| !is_answer(input));
+        inputs.all(|(input, hash)| self.inputs.get(input) == Some(hash))
     }
 
     fn contradicts(&self, old: &Self) -> bool {
@@ -121,7 +133,7 @@ pub(super) fn remove_duplicates(entries: &mut Vec<Arc<Entry>>) {
     let by_key = ByKey::new(entries);
     let has_run = |copy: &Entry| {
         let is_new_run = |it: &Entry| it.former.is_some() && !it.is_copy;
-        by_key.get(Some(copy.key)).any(|it| is_new_run(it) && it.has_same_inputs(copy))
+        by_key.get(Some(copy.key)).any(|it| is_new_run(it) && it.covers(copy))
             || by_key.get(copy.former).any(|old| copy.contradicts(old))
     };
     entries.retain(|it| !(it.is_copy && has_run(it)));
