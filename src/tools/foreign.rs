@@ -110,7 +110,7 @@ impl Foreign {
     where
         F: Future<Output = Option<Encoded>> + Send + 'static,
     {
-        let Surroundings { variables, tools, former, variant, is_resumed, waited, parent, held_up } =
+        let Surroundings { variables, tools, variant, is_resumed, waited, parent, held_up, .. } =
             surroundings;
         let function: Function = Arc::new(move |call: Call, _| {
             let running = function(call.clone());
@@ -129,7 +129,7 @@ impl Foreign {
         let has_recording_caller = parent.is_some_and(|it| {
             it.is_memoised() && it.host.tape_path().is_some() && it.host.records()
         });
-        let former = former.map(|Former { identity, keys, is_doubtful }| {
+        let former = surroundings.former.map(|Former { identity, keys, is_doubtful }| {
             let identity = self.identity_with(&identity, &keys);
             Arc::new(FormerIdentity { identity, is_doubtful, has_recording_caller })
         });
