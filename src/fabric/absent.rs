@@ -63,7 +63,7 @@ impl Fabric {
     /// The same fabric, whose first misses wait until it knows what the members hold.
     #[cfg(feature = "node")]
     pub(crate) fn warming_up(mut self) -> Self {
-        self.absences.is_warming_up = self.config.fallback_delay.is_none();
+        self.absences.is_warming_up = true;
         self
     }
 

@@ -396,13 +396,14 @@ impl Fabric {
         ask: AskId,
         why: AskFailure,
     ) {
-        if let Some((_, open_ask)) = self.open_ask_mut(from, ask) {
+        if let Some((flight_id, open_ask)) = self.open_ask_mut(from, ask) {
             let is_repeated = open_ask.kind != AskKind::Lookup;
             // No send time: a refusal may bypass the peer's queue, so it does not show how far the
             // peer has got.
             self.note_response(step.now, from, None);
             if is_repeated && why == AskFailure::Busy {
                 // Not a failure: the request is repeated anyway.
+                self.prolong_poll(step.now, flight_id);
                 self.extend_ask(step.now, from, ask);
             } else {
                 self.fail_ask(step, ask, why);

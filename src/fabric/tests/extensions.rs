@@ -3,6 +3,7 @@
 use super::*;
 use crate::fabric::extension::{ExtendedInput, Outputs, PrivateOutput};
 use crate::message::{Extension, NEWEST_PROTOCOL};
+use crate::request::Terms;
 
 /// Gives an input to the fabric, and returns the private outputs.
 fn give(fabric: &mut Fabric, input: impl Into<ExtendedInput>) -> Vec<PrivateOutput> {
@@ -57,4 +58,32 @@ fn the_name_of_a_peer_is_one_line_and_known_while_it_is_connected() {
     assert_eq!(fabric.names()[&peer.node()], "a?b");
     give(&mut fabric, Input::PeerDown(peer.node()));
     assert_eq!(fabric.names().into_values().collect::<Vec<_>>(), ["desk"]);
+}
+
+#[test]
+fn a_paid_miss_waits_longer_for_a_member_that_says_it_is_busy() {
+    for (is_busy, waits) in [(false, 5), (true, 30)] {
+        let (mut script, peer) = (Script::new(), Remote::new(1));
+        script.join(&peer, ms(1));
+        let question = CallerQuestion {
+            caller: CallerId(1),
+            id: request(1).0,
+            request: None,
+            answer_from: AnswerFrom::HeldOnly,
+            accept: Accept::Members,
+            timeout: None,
+            is_nested: false,
+        };
+        let (began, terms) = (script.now, Terms { is_paid: true, ..Terms::default() });
+        let input = ExtendedInput::Eval(question, terms);
+        script.fabric.handle_extended(Time(began), input, &mut Outputs::default());
+        while script.deliveries().is_empty() && script.now < ms(60_000) {
+            script.pass(ms(100));
+            script.answer_heartbeats(&peer);
+            for ask in script.asks(&peer).into_iter().filter(|_| is_busy) {
+                script.say(&peer, Message::Busy { ask });
+            }
+        }
+        assert_eq!(script.now.saturating_sub(began).as_secs(), waits);
+    }
 }

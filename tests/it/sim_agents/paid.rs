@@ -24,23 +24,45 @@ fn ask(fleet: &Fleet, node: usize, after_ms: u64) -> Agent<()> {
 
 #[test]
 fn a_restarted_node_looks_for_its_peers_first() {
-    sim::fleet(3).seeds(5).run(async |fleet| {
-        ask(&fleet, 0, 1000).join().await;
+    let impatient = sim::fleet(3).configure(|_, node| node.patience(Duration::from_millis(1)));
+    for test in [sim::fleet(3), impatient] {
+        test.seeds(5).run(async |fleet| {
+            ask(&fleet, 0, 1000).join().await;
+            fleet.crash(1);
+            fleet.sleep(Duration::from_secs(1)).await;
+            fleet.restart(1);
+            ask(&fleet, 1, 0).join().await;
+            assert_eq!(fleet.evaluations("model"), 1);
+        });
+    }
+}
+
+#[test]
+fn so_do_calls_that_cost_nothing() {
+    let four = async |node: Host| {
+        let tool = node.tool("free", 1, async |call, _: u32| model(call, ()).await).pure();
+        futures::future::try_join_all([1, 2, 3, 4].iter().map(|it| tool.call(it))).await.unwrap();
+    };
+    // By default, such a tool also begins to run if its holder takes more than a round trip.
+    let test = sim::fleet(3).configure(|_, node| node.patience(Duration::from_secs(1)));
+    test.seeds(5).run(async |fleet| {
         fleet.crash(1);
+        fleet.spawn(0, four).join().await;
         fleet.sleep(Duration::from_secs(1)).await;
         fleet.restart(1);
-        ask(&fleet, 1, 0).join().await;
-        assert_eq!(fleet.evaluations("model"), 1);
+        fleet.spawn(1, four).join().await;
+        assert_eq!(fleet.evaluations("free"), 4);
     });
 }
 
-/// Node 0 begins while it is cut off. Node 1 asks eight seconds after the network has healed.
+/// Node 0 is cut off from the first second to the ninth. Node 1 asks after that.
 fn late_asker(begins_ms: u64) {
     sim::fleet(3).seeds(5).run(async |fleet| {
-        let agents = [ask(&fleet, 0, begins_ms), ask(&fleet, 1, 10_000)];
+        let agents = [ask(&fleet, 0, begins_ms), ask(&fleet, 1, 15_000)];
         fleet.sleep(Duration::from_secs(1)).await;
         fleet.partition(&[0], &[1, 2]);
-        fleet.sleep(Duration::from_secs(1)).await;
+        fleet.sleep(Duration::from_secs(8)).await;
+        assert_eq!(fleet.evaluations("model"), 1, "the run has begun");
         fleet.heal();
         for agent in agents {
             agent.join().await;

@@ -3,7 +3,7 @@
 //!
 //! The holder index may lag, and a lease is lost with its owner or never taken without one. A poll
 //! depends on neither. It also waits for members that are expected back (see `absent`), and lasts
-//! [`PAID_PATIENCE`] at most.
+//! [`PAID_PATIENCE`] at most, unless a member says that it is busy.
 //!
 //! Invariant: of two connected nodes that poll each other, only one computes. The lower id goes
 //! first, as in Ricart and Agrawala's mutual exclusion: it lets the other one follow, and the other
@@ -22,7 +22,7 @@ use crate::fabric::flight::{Compute, Flight};
 use crate::fabric::time::TimerKey;
 use crate::fabric::{Fabric, FlightId, Output, Step, Time, Timer};
 use crate::id::{ContentId, NodeId};
-use crate::limits::MAX_FOLLOWED;
+use crate::limits::{BUSY_PEER_TIMEOUT, MAX_FOLLOWED};
 use crate::message::{AskId, Extension, Lease, Message, SHARING_PROTOCOL, SharingMessage};
 use crate::record::Resolved;
 
@@ -43,6 +43,8 @@ pub(in crate::fabric) struct Poll {
     /// Whether it has waited for a run on this node; see [`Fabric::has_local_payer`].
     has_waited_here: bool,
     until: Time,
+    /// How far busy members may postpone `until`.
+    latest: Time,
     timer: TimerKey,
 }
 
@@ -93,10 +95,18 @@ impl Fabric {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         // As with other waits, most of a caller's time is left for computing.
         let timeouts = flight.waiters.values().filter_map(|waiter| Some(waiter.deadline?.1 / 8));
-        let patience = self.config.fallback_delay.unwrap_or(PAID_PATIENCE);
-        let until = step.now + timeouts.fold(patience, Duration::min);
+        let patience = self.config.fallback_delay.unwrap_or_default().max(PAID_PATIENCE);
+        let latest = step.now + timeouts.fold(patience.max(BUSY_PEER_TIMEOUT), Duration::min);
+        let until = latest.min(step.now + patience);
         let timer = self.timers.set(until.min(step.now + REPEAT_INTERVAL), Timer::Poll(flight_id));
-        let poll = Poll { request, refused: BTreeSet::new(), has_waited_here: false, until, timer };
+        let poll = Poll {
+            request,
+            refused: BTreeSet::new(),
+            has_waited_here: false,
+            until,
+            latest,
+            timer,
+        };
         flight.compute = Compute::Polling(Box::new(poll));
         self.review_poll(step, flight_id);
     }
@@ -247,6 +257,15 @@ impl Fabric {
             && let Compute::Polling(poll) = &mut flight.compute
         {
             poll.refused.insert(member);
+        }
+    }
+
+    /// A member can be reached, but has not looked for the answer yet.
+    pub(in crate::fabric::flight) fn prolong_poll(&mut self, now: Time, flight_id: FlightId) {
+        if let Some(flight) = self.flights.get_mut(&flight_id)
+            && let Compute::Polling(poll) = &mut flight.compute
+        {
+            poll.until = poll.until.max(poll.latest.min(now + PAID_PATIENCE));
         }
     }
 
