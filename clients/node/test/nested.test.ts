@@ -1,4 +1,4 @@
-import { deepEqual, equal, match, notEqual } from "node:assert/strict";
+import { deepEqual, equal, match, notEqual, rejects } from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
@@ -447,4 +447,17 @@ test("a hit does not follow a run for other files that begins with the same item
   writeFileSync("file", "one");
   deepEqual([await collect(agent()), ran], [recorded, [1]]);
   await open.return();
+});
+
+test("a circle is an error", async () => {
+  const again: Tool<[], number> = tool("again", () => again());
+  await rejects(again(), /circle|deep/);
+  await warnings();
+});
+
+test("the policy of the inner tool holds", async () => {
+  const always = tool("always", () => ran.push(0), { observed: true, policy: "write-only" });
+  const outer = tool("of always", () => always());
+  notEqual(await outer(), await outer());
+  await warnings();
 });

@@ -141,6 +141,16 @@ def test_a_new_entry_wins_even_if_it_names_another_former_key():
     assert world["get"](leaf).options(tape=TAPE).forget() and misses(leaf)
 
 
+def test_a_refresh_that_is_not_recorded_brings_no_hidden_entry_back():
+    old = lines()
+    ask(leaf, "write-only")
+    write([*old, *(it | {"former": it["key"]} for it in lines() if "former" in it)])
+    world["answer"] = "the first made-up key"
+    with pytest.warns(match="not on the tape"):
+        ask(leaf, "write-only")
+    assert misses(leaf)
+
+
 def test_an_entry_for_other_inputs_leaves_the_old_one():
     Path("input").write_text("other ")
     assert ask(top) == "other new"
@@ -219,3 +229,28 @@ def test_runs_that_have_chosen_other_files_keep_their_entries(is_old):
     if is_old:
         make_old()
     assert list(session()) == list(session()) == ["needs a fix", later]
+
+
+def test_a_replay_without_a_key_takes_the_first_entry_of_one_key(monkeypatch):
+    write([*lines(), *(it | {"value": "merged"} for it in lines())])
+    monkeypatch.delenv("MADE_UP_API_KEY")
+    assert ask(leaf, "replay") == "old"
+    assert world["get"](leaf).options(tape=TAPE).forget() and misses(leaf)
+
+
+def test_a_replay_without_a_key_does_not_skip_the_entry_that_has_read_it(monkeypatch):
+    runs = [leaf, lambda _: "fine"]
+
+    @tool(observed=True, version=1, key=None, tape=TAPE)
+    def inner(call: Call) -> str:
+        return runs.pop(0)(call)
+
+    outer = tool(observed=True, version=1, key=None, name="outer", tape=TAPE)(lambda: inner())
+    inner()
+    for policy in ("normal", "replay"):
+        for text, answer in (("edited", "fine"), ("", "new")):
+            Path("input").write_text(text)
+            assert outer.options(policy=policy)() == answer
+    monkeypatch.delenv("MADE_UP_API_KEY")
+    with pytest.raises(Missing):
+        inner.options(policy="replay")()

@@ -6,7 +6,7 @@
 //!
 //! Invariant: an entry fits only if each of its nested calls would be answered as it was then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -81,6 +81,10 @@ pub(super) struct Found {
     pub(super) matches: Vec<Match>,
     /// Those that differ only in their nested answers, and so may fit again later.
     pub(super) outdated: Vec<Match>,
+    /// The outdated ones that have used an answer that the tape no longer has.
+    unfounded: BTreeSet<ContentId>,
+    /// In a replay, those that fit but for missing credentials, and are not used.
+    undecided: Vec<Match>,
     /// Those that were recorded with other definitions of inner tools.
     pub(super) redefined: Vec<Match>,
     /// Of the other entries with the same arguments, the one with the fewest changed inputs.
@@ -89,16 +93,36 @@ pub(super) struct Found {
 
 impl Found {
     /// That of the first match. None if it is not known which of several keys the call has.
-    fn answer(&self) -> Option<Digest> {
+    fn answer(&self, keys: Keys) -> Option<Digest> {
         let first = &self.matches.first()?.entry;
         let answer = first.reply.answer();
-        let mut of_other_keys = self.matches.iter().filter(|it| it.entry.key != first.key);
-        of_other_keys.all(|it| it.entry.reply.answer() == answer).then_some(answer)
+        let mut of_other_keys =
+            self.matches.iter().filter(|it| it.entry.former.is_some() && it.entry.key != first.key);
+        let is_known = !matches!(keys, Keys::Former(_));
+        (is_known || of_other_keys.all(|it| it.entry.reply.answer() == answer)).then_some(answer)
+    }
+
+    /// Lets the entries that lack only credentials answer, unless it would matter which ones are
+    /// meant. So many of them are `ahead` of all matches, and would answer with their credentials.
+    fn decide_without_keys(&mut self, ahead: usize) {
+        let differ = |one: &Entry, other: &Entry| one.reply.answer() != other.reply.answer();
+        if let Some(Match { entry: exact, .. }) = self.matches.first() {
+            // One that has found the variable missing was recorded for this very case.
+            let hides = |it: &Match| it.entry.may_fit_with(exact) && differ(&it.entry, exact);
+            if self.undecided[..ahead].iter().any(hides) {
+                self.undecided.append(&mut self.matches);
+            }
+        } else if let Some(Match { entry: first, .. }) = self.undecided.first() {
+            let agrees = |it: &Match| first.may_fit_with(&it.entry) || !differ(first, &it.entry);
+            if self.undecided.iter().all(agrees) {
+                self.matches.append(&mut self.undecided);
+            }
+        }
     }
 
     pub(super) fn ids(&self) -> Vec<ContentId> {
         let all = self.matches.iter().chain(&self.outdated).chain(&self.redefined);
-        all.map(|it| it.entry.id).collect()
+        all.chain(&self.undecided).map(|it| it.entry.id).collect()
     }
 
     /// The entries whose place a new run may take.
@@ -111,10 +135,13 @@ impl Found {
             let is_own = !it.is_of_other_copy(outer);
             (it.entry.id, if is_own { Replaced::Always } else { Replaced::IfSameTools })
         };
-        let mut replaced: BTreeMap<_, _> = self.matches.iter().map(by_copy).collect();
-        // With a choice, an outdated one could keep a replay from using the new one.
-        let outdated = self.outdated.iter().filter(|it| is_refresh || it.has_choice(outer));
-        replaced.extend(outdated.map(by_copy));
+        // An outdated one could keep a replay from using the new one: if there is a choice, or if
+        // the run brings its nested answers back.
+        let outdated = self.outdated.iter().filter(|it| {
+            is_refresh || it.has_choice(outer) || self.unfounded.contains(&it.entry.id)
+        });
+        let earlier = self.matches.iter().chain(outdated);
+        let mut replaced: BTreeMap<_, _> = earlier.map(by_copy).collect();
         if is_refresh {
             let possible = self.redefined.iter().filter(|it| it.chosen(outer).is_some());
             replaced.extend(possible.map(|it| (it.entry.id, Replaced::IfAnswerDiffers)));
@@ -163,8 +190,7 @@ impl<'a> Search<'a> {
         let mut candidates = keys.select(&self.entries);
         // Those whose nested calls can be checked come first.
         candidates.sort_by_key(|it| (has_unchecked_calls(it.inputs.keys()), it.is_doubtful()));
-        // The second has entries that differ only in credentials that are missing now.
-        let (mut found, mut without_keys) = (Found::default(), Vec::new());
+        let (mut found, mut ahead) = (Found::default(), 0);
         for entry in candidates {
             let (answers, others): (Vec<_>, Vec<_>) =
                 entry.inputs.iter().partition(|(it, _)| is_answer(it));
@@ -187,8 +213,12 @@ impl<'a> Search<'a> {
             }
             let is_excused = |it: &Dependency| self.is_replay && is_missing_key(it, now.get(it));
             if changed.iter().all(|it| is_excused(it)) {
-                without_keys.push(matched);
+                ahead += usize::from(found.matches.is_empty());
+                found.undecided.push(matched);
             } else if changed.iter().all(|it| is_answer(it) || is_excused(it)) {
+                if changed.iter().any(|it| is_answer(it) && !self.has_answer(tool, entry, it)) {
+                    found.unfounded.insert(entry.id);
+                }
                 found.outdated.push(matched);
             } else if changed.iter().all(|it| it.tool().is_some() || is_excused(it)) {
                 found.redefined.push(matched);
@@ -199,14 +229,16 @@ impl<'a> Search<'a> {
                 found.nearest = Some(Nearest { id: entry.id, arguments, differs });
             }
         }
-        // If several keys have led to different answers, it cannot be told which one is meant.
-        let answer = |it: &Match| it.entry.reply.answer();
-        if found.matches.is_empty()
-            && without_keys.windows(2).all(|it| answer(&it[0]) == answer(&it[1]))
-        {
-            found.matches = without_keys;
-        }
+        found.decide_without_keys(ahead);
         Ok(found)
+    }
+
+    /// Whether the nested answer of `outer` that `input` names is still on the tape.
+    fn has_answer<A, T, E>(&self, tool: &Tool<A, T, E>, outer: &Entry, input: &Dependency) -> bool {
+        let located = tool.workspace.locate(input);
+        let id = located.as_ref().map_or(input, |(_, it)| it).name.parse::<ContentId>().ok();
+        let mut inner = self.entries.iter().filter(|it| Some(it.id) == id);
+        inner.any(|it| outer.inputs.get(input) == Some(&it.reply.answer()))
     }
 
     /// What the nested call or command of `outer` that `input` names would be answered with now.
@@ -245,7 +277,7 @@ impl<'a> Search<'a> {
             self.answers.insert(call.clone(), None);
             self.depth += 1;
             let found = self.find(&Tool { workspace, ..tool.clone() }, keys).await?;
-            let answer = found.answer();
+            let answer = found.answer(keys);
             self.answers.insert(call, answer);
             self.depth -= 1;
             Ok(answer)

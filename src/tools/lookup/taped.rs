@@ -16,7 +16,7 @@ use crate::tools::encoding::Encoded;
 use crate::tools::nested::{Outer, has_unchecked_calls};
 use crate::tools::question::{Answered, CallStack, Question};
 use crate::tools::run::Run;
-use crate::tools::tape::{Entry, Heading, Keys, Tape, nearest};
+use crate::tools::tape::{Entry, Heading, Keys, Tape, nearest, remove};
 use crate::tools::variants::outer;
 use crate::tools::{Miss, Nearest, NoAnswer, Tool};
 
@@ -161,7 +161,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         attempt.former = asked.former.as_ref().map(|former| former.id);
         attempt.earlier = found.replaced(&self.as_outer()?, attempt.is_refresh);
         // The caller of a stream will have the items of the new run.
-        if reads && self.class == Class::Observed && self.watcher.is_none() {
+        attempt.may_give_way = reads && self.class == Class::Observed && self.watcher.is_none();
+        if attempt.may_give_way {
             for other in &found.matches {
                 let unconfirmed = other.unconfirmed(&asked, &self.as_outer()?)?;
                 attempt.unconfirmed.insert(other.entry.id, unconfirmed);
@@ -232,20 +233,15 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
     ) -> Result<bool, EvalError> {
         tape.forget_runs(asked.first.id);
-        let mut has_removed = false;
-        // The second pass is for an entry of 0.1 that a new one has hidden.
-        for _ in 0..2 {
-            let ids = self.find_on(&tape, asked, false).await?.ids();
-            if ids.is_empty() {
-                break;
-            }
-            let remove =
-                move |entries: &mut Vec<Arc<Entry>>| entries.retain(|it| !ids.contains(&it.id));
-            let tape = Arc::clone(&tape);
-            self.host.blocking(move || tape.change(remove)).await??;
-            has_removed = true;
+        // As in a replay, which finds entries also without their credentials.
+        let ids = self.find_on(&tape, asked, true).await?.ids();
+        if ids.is_empty() {
+            return Ok(false);
         }
-        Ok(has_removed)
+        let former = asked.former.as_ref().map(|former| former.id);
+        let forget = move || tape.change(|all| remove(all, former, |it| ids.contains(&it.id)));
+        self.host.blocking(forget).await??;
+        Ok(true)
     }
 
     /// The first question of a call on a tape of 0.1, if that is known.
@@ -283,7 +279,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         };
         let intact = entries.iter().filter(|entry| is_intact(entry)).collect();
         let mut found = Search::new(intact, is_replay).find(self, asked.keys()).await?;
-        if asked.may_run && self.former.as_ref().is_some_and(|former| former.is_doubtful) {
+        let has_better =
+            asked.may_run || found.matches.iter().any(|it| it.entry.key == asked.first.id);
+        if has_better && self.former.as_ref().is_some_and(|former| former.is_doubtful) {
             // The old entry will do only if there is no way to get a better one.
             let doubtful = found.matches.extract_if(.., |it| it.entry.key != asked.first.id);
             found.outdated.extend(doubtful);

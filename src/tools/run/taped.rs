@@ -73,8 +73,8 @@ impl Run {
             let not_taped = match added {
                 Ok(Added::New) => return Ok((reply, Origin::Computed, Some(question))),
                 Ok(Added::Confirming(old)) => {
-                    let question = attempt.unconfirmed.get(&old.id).map(|it| it.question.clone());
-                    return Ok((old.reply.clone(), Origin::Disk, question));
+                    let found = attempt.unconfirmed.get(&old.id).map(|it| it.question.clone());
+                    return Ok((old.reply.clone(), Origin::Disk, found.or(Some(question))));
                 }
                 Ok(Added::Withdrawn) => NotTaped::because("its answer was withdrawn while it ran"),
                 Err(why) => NotTaped { why, is_failure: true },

@@ -19,6 +19,8 @@ pub(in crate::tools) struct Attempt {
     /// The entries that may answer the same call, as found before the run.
     pub(in crate::tools) earlier: BTreeMap<ContentId, Replaced>,
     pub(in crate::tools) is_refresh: bool,
+    /// Whether its caller can take an earlier observation in place of this one.
+    pub(in crate::tools) may_give_way: bool,
     pub(in crate::tools) unconfirmed: BTreeMap<ContentId, Unconfirmed>,
     pub(super) _open: Arc<()>,
 }
@@ -55,15 +57,26 @@ pub(in crate::tools) enum Added {
 
 impl Attempt {
     pub(super) fn confirms(&self, old: &Entry, new: &Entry) -> bool {
-        let Some(unconfirmed) = self.unconfirmed.get(&old.id) else { return false };
+        let unconfirmed = self.unconfirmed.get(&old.id);
+        if unconfirmed.is_none() && !self.is_overtaken_by(old, new) {
+            return false;
+        }
         let is_checked = |it: &Entry| !has_unchecked_calls(it.inputs.keys());
-        let has_same_tools =
-            new.choice.includes(&unconfirmed.ambiguous) && is_checked(old) && is_checked(new);
+        let has_same_tools = unconfirmed.is_some_and(|it| new.choice.includes(&it.ambiguous))
+            && is_checked(old)
+            && is_checked(new);
         !old.is_doubtful()
             && !old.choice.has_namesakes()
             && !old.choice.differs_from(&new.choice)
             && old.reply.answer() != new.reply.answer()
             && (old.id == new.id || (has_same_tools && old.has_seen_same(new)))
+    }
+
+    /// Whether another process has recorded the same question during the run, and so used it.
+    fn is_overtaken_by(&self, other: &Entry, new: &Entry) -> bool {
+        self.may_give_way
+            && !self.earlier.contains_key(&other.id)
+            && (other.id, other.former, &other.inputs) == (new.id, new.former, &new.inputs)
     }
 
     pub(super) fn replaces(&self, old: &Entry, new: &Entry) -> bool {

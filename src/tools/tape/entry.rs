@@ -162,11 +162,10 @@ impl Entry {
         self.inputs.keys().any(|it| it.kind == RootKind::External && it.name == DOUBT)
     }
 
-    /// Whether both are of one call, and have not found any input different, nested answers aside.
-    pub(super) fn may_answer_like(&self, other: &Self) -> bool {
+    /// Whether they have not found any input different, nested answers aside.
+    pub(in crate::tools) fn may_fit_with(&self, other: &Self) -> bool {
         let mut inputs = self.inputs.iter().filter(|(input, _)| !is_answer(input));
-        self.key == other.key
-            && inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
+        inputs.all(|(input, own)| other.inputs.get(input).is_none_or(|it| it == own))
     }
 
     /// Whether they have got the same for each file, variable and nested call that both have used.

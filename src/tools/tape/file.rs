@@ -1,5 +1,4 @@
-//! Reads and writes tapes. The first line names the format; the others are entries, sorted, so that
-//! the file does not depend on the order of the calls.
+//! Reads and writes tapes. The first line names the format; the others are entries.
 //!
 //! Invariant: a tape is replaced as a whole, under a lock, and never if it could not be read.
 
@@ -13,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Added, Attempt, Entry, former};
+use super::{Added, Attempt, Entry, former, order};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::contents::file_hash;
@@ -134,7 +133,8 @@ impl Tape {
         let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
         let mut lines = lines.filter(|(_, line)| !line.trim().is_empty());
         if let Some((number, _)) = lines.clone().find(|(_, it)| it.starts_with(['<', '=', '>'])) {
-            let hint = "keep the lines of both sides, and delete the markers";
+            let hint = "keep the lines of both sides, except those that one side has removed, and \
+                        delete the markers";
             return Err(self.error(&format!("has a merge conflict in line {number}"), hint));
         }
         if text.contains(&format!("\"{FORMAT_FIELD}\"")) {
@@ -186,6 +186,7 @@ impl Tape {
             earlier: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
             is_refresh,
+            may_give_way: false,
             _open: Arc::clone(&open),
         }
     }
@@ -212,7 +213,7 @@ impl Tape {
         if !self.entries()?.iter().any(is_replaced) {
             return Ok(());
         }
-        self.change(|entries| entries.retain(|it| !is_replaced(it)))
+        self.change(|entries| former::remove(entries, attempt.former, is_replaced))
     }
 
     /// Adds an entry. Of overlapping runs, the one that has begun later stays. With `has_choice`,
@@ -230,7 +231,7 @@ impl Tape {
                 let is_same_tool = !has_choice
                     || entry.recorded_by.iter().all(|it| other.recorded_by.contains(it))
                     || (other.choice == entry.choice && !entry.choice.has_namesakes());
-                let is_rival = is_same_tool && other.may_answer_like(&entry);
+                let is_rival = is_same_tool && other.key == entry.key && other.may_fit_with(&entry);
                 (is_rival || other.has_same_calls(&entry)).then_some(run)
             };
             if lock(&self.forgotten).get(&attempt.call).is_some_and(|at| *at > attempt.began) {
@@ -243,7 +244,9 @@ impl Tape {
             if entries.iter().filter_map(|it| rival_run(it)).all(|run| run.start < attempt.began) {
                 let equal = entries.iter().find(|old| old.text == entry.text);
                 let equal = equal.map(|old| old.confirmed_by(&entry));
-                entries.retain(|old| !attempt.replaces(old, &entry) && rival_run(old).is_none());
+                former::remove(entries, attempt.former, |old| {
+                    attempt.replaces(old, &entry) || rival_run(old).is_some()
+                });
                 runs.insert(entry.id, attempt.began..self.next_number());
                 entries.push(Arc::new(equal.unwrap_or(entry)));
             }
@@ -268,7 +271,7 @@ impl Tape {
         let changed = change(&mut entries);
         former::remove_duplicates(&mut entries);
         former::remove_orphans(&mut entries, &successors);
-        sort(&mut entries, &before);
+        order::arrange(&mut entries, &before);
         let mut text = header() + "\n";
         text.extend(entries.iter().flat_map(|entry| [&entry.text, "\n"]));
         let temporary = path.with_extension(format!("{}.new", std::process::id()));
@@ -286,32 +289,6 @@ impl Tape {
 
     fn error(&self, what: &str, why: impl std::fmt::Display) -> EvalError {
         EvalError::Failed(format!("the tape {} {what}: {why}", self.path.display()))
-    }
-}
-
-/// Sorts the lines, but those that one call had `before` keep their order. A merge may have left
-/// several that fit, and the first one must go on answering. So a new run comes after those that it
-/// might hide, as by having read fewer files.
-fn sort(entries: &mut [Arc<Entry>], before: &[Arc<Entry>]) {
-    entries.sort_by(|one, other| one.text.cmp(&other.text));
-    // Of equal lines, the first one counts.
-    let ranks: BTreeMap<&str, usize> =
-        before.iter().enumerate().rev().map(|(rank, it)| (it.text.as_str(), rank)).collect();
-    let may_hide = |new: &Entry| {
-        !new.is_copy && before.iter().any(|old| old.id != new.id && old.may_answer_like(new))
-    };
-    let mut places_by_key: BTreeMap<ContentId, Vec<usize>> = BTreeMap::new();
-    for (place, entry) in entries.iter().enumerate() {
-        if ranks.contains_key(entry.text.as_str()) || may_hide(entry) {
-            places_by_key.entry(entry.key).or_default().push(place);
-        }
-    }
-    for places in places_by_key.into_values() {
-        let mut of_call: Vec<_> = places.iter().map(|&at| Arc::clone(&entries[at])).collect();
-        of_call.sort_by_key(|it| ranks.get(it.text.as_str()).copied().unwrap_or(usize::MAX));
-        for (place, entry) in places.into_iter().zip(of_call) {
-            entries[place] = entry;
-        }
     }
 }
 

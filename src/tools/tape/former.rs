@@ -109,6 +109,22 @@ impl Tape {
     }
 }
 
+/// Removes entries of a call, and the old ones that they have hidden without naming their key.
+/// `former` is the call's former key now.
+pub(in crate::tools) fn remove(
+    entries: &mut Vec<Arc<Entry>>,
+    former: Option<ContentId>,
+    is_removed: impl Fn(&Arc<Entry>) -> bool,
+) {
+    let removed: Vec<_> = entries.extract_if(.., |it| is_removed(it)).collect();
+    let hides = |new: &Entry, old: &Entry| {
+        let is_of_call = old.key == new.key || Some(old.key) == former;
+        let names_other = new.former.is_some_and(|named| named != old.key);
+        old.former.is_none() && is_of_call && names_other && new.covers(old)
+    };
+    entries.retain(|old| !removed.iter().any(|new| hides(new, old)));
+}
+
 /// How many successors the old entries have, by their lines. Those without any are left out.
 pub(super) fn count_successors(entries: &[Arc<Entry>]) -> BTreeMap<String, usize> {
     let by_key = ByKey::new(entries);

@@ -9,9 +9,10 @@ mod entry;
 mod file;
 mod former;
 pub(super) mod nearest;
+mod order;
 
 pub(super) use self::attempt::{Added, Attempt, Replaced, Unconfirmed};
 pub(super) use self::choice::Choice;
 pub(super) use self::entry::{Entry, Heading};
 pub(super) use self::file::Tape;
-pub(super) use self::former::{FormerIdentity, Keys};
+pub(super) use self::former::{FormerIdentity, Keys, remove};

@@ -259,3 +259,44 @@ async fn a_merge_does_not_bring_an_old_entry_back() {
     merge(&merged, [&old, &new]);
     assert_eq!(value(&taped("unused", &merged)).await, "new");
 }
+
+#[tokio::test]
+async fn an_entry_that_fits_again_does_not_hide_the_run_that_has_replaced_it() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let (tape, search) = (top.path().join("tape"), model(&node, 1, "small"));
+    let asking = |prompts: &'static [&str]| -> Text {
+        let search = search.clone();
+        let function = move |call: Call, _: String| {
+            let search = search.clone();
+            async move {
+                for prompt in prompts {
+                    call.ask(&search, &(*prompt).to_owned()).await?;
+                }
+                Ok(prompts.concat())
+            }
+        };
+        node.tool("agent", 1, function).observed().identity("agent").key(&()).tape(&tape)
+    };
+    value(&asking(&["a"])).await;
+    assert!(search.tape(&tape).forget(&"a".to_owned()).await.unwrap());
+    assert_eq!(value(&asking(&["a", "b"])).await, "ab");
+    assert_eq!(value(&asking(&[]).with(Policy::Replay)).await, "ab");
+}
+
+#[tokio::test]
+async fn an_observation_that_another_process_has_recorded_meanwhile_stays() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let [tape, theirs] = ["tape", "theirs"].map(|name| top.path().join(name));
+    value(&agent(&node, "a", "theirs").tape(&theirs)).await;
+    let shared = tape.clone();
+    let ours: Text = node.tool("agent", 1, move |call: Call, _: String| {
+        fs::copy(&theirs, &shared).unwrap();
+        async move {
+            call.exists("a").await?;
+            Ok("ours".to_owned())
+        }
+    });
+    let ours = ours.observed().identity("agent").key(&()).tape(&tape);
+    assert_eq!(value(&ours).await, "theirs");
+    assert_eq!(value(&ours.with(Policy::Replay)).await, "theirs");
+}
