@@ -42,6 +42,7 @@ async fn play(fleet: &Fleet, has_daemons: bool) {
         for (node, file) in files.iter().enumerate() {
             std::fs::write(fleet.workspace(node).join(FILE), file).expect("a workspace");
         }
+        let first_run = log.runs().len();
         let agents: Vec<_> =
             (0..NODES).map(|node| spawn(fleet, node, &graph, &log, &mut rng)).collect();
         fleet.sleep(millis(&mut rng, 4000)).await;
@@ -52,19 +53,27 @@ async fn play(fleet: &Fleet, has_daemons: bool) {
         }
         wait_for_runs(fleet, &log, &outages).await;
 
-        let runs = log.runs().clone();
-        let judge =
-            Judge { graph: &graph, runs: &runs, outages: &outages, retractions: &retractions };
-        for (node, given) in given.iter().enumerate() {
-            for given in given {
-                judge.check_fresh(given, node, files[node]);
-            }
-        }
-        judge.check_payments();
-
+        let earlier = retractions.len();
         if round + 1 < ROUNDS && rng.happens(600) {
             retractions.push(Retraction::draw(fleet, &graph, &log, &mut outages, &mut rng).await);
         }
+
+        let runs = log.runs().clone();
+        let judge = Judge {
+            graph: &graph,
+            files: &files,
+            runs: &runs,
+            outages: &outages,
+            retractions: &retractions,
+        };
+        let at_the_calls = Judge { retractions: &retractions[..earlier], ..judge };
+        for (node, given) in given.iter().enumerate() {
+            for given in given {
+                at_the_calls.check_fresh(given, node);
+            }
+        }
+        judge.check_payments(first_run);
+
         match rng.below(6) {
             0 => graph[rng.index(2)].version += 1,
             1 => graph.last_mut().expect("it has tools").version += 1,
