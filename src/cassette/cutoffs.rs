@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use super::provenance::is_path;
+use super::provenance::path_of;
 use super::reader::Cassette;
 use crate::id::{ContentId, Digest};
 use crate::identity::Signer;
@@ -137,10 +137,9 @@ impl Cassette {
                 groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
             }
         }
-        if has_any(PATHS) {
-            let paths = trace.roots.iter().filter(|root| is_path(root.kind));
-            groups.extend(paths.map(|root| Group::Path(&root.name)));
-        }
+        let roots = if has_any(PATHS) { &trace.roots[..] } else { &[] };
+        let paths: Vec<_> = roots.iter().filter_map(path_of).collect();
+        groups.extend(paths.iter().map(|path| Group::Path(path)));
         let of_group = |group: Group<'_>| {
             let is_replacement = matches!(group, Group::Replaced(..));
             set.of_question(group.id()).map(move |it| Cutoff { retraction: *it, is_replacement })

@@ -16,12 +16,29 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::id::Digest;
 use crate::ledger::{LedgerReader, ReadError};
-use crate::record::{Record, RootKind};
+use crate::record::{Record, Root, RootKind};
 
 use super::limits::MAX_PROVENANCE_KEYS;
 
-/// Whether the name of such a root is a file path.
-pub(super) fn is_path(kind: RootKind) -> bool {
+/// The path that a root names, if any. That of a nested tool is relative to its own directory, so
+/// that an outer answer is selected whenever the inner one is.
+pub(super) fn path_of(root: &Root) -> Option<Cow<'_, str>> {
+    #[cfg(feature = "node")]
+    if let Some(json) = root.name.strip_prefix(Root::ELSEWHERE)
+        && root.kind == RootKind::External
+    {
+        #[derive(serde::Deserialize)]
+        struct Inner {
+            kind: RootKind,
+            name: String,
+        }
+        let inner: Inner = serde_json::from_str(json).ok()?;
+        return is_path(inner.kind).then_some(inner.name.into());
+    }
+    is_path(root.kind).then_some(Cow::Borrowed(&root.name))
+}
+
+fn is_path(kind: RootKind) -> bool {
     use RootKind::{Absent, Content, Directory, LinkText, State, Tree, Type};
     matches!(kind, Content | Absent | Directory | Tree | LinkText | Type | State)
 }
@@ -42,7 +59,7 @@ pub(super) fn provenance_keys(record: &Record) -> Vec<u64> {
     let roots = roots.filter_map(|root| match root.kind {
         // The field is a full digest; the method shortens it to 64 bits.
         RootKind::Question => Some(root.fingerprint.fingerprint()),
-        kind => is_path(kind).then(|| text_key(&root.name)),
+        _ => path_of(root).map(|path| text_key(&path)),
     });
     let upstream = record.upstream.iter().map(|upstream| upstream.request.fingerprint());
     kind.chain(roots).chain(upstream).collect()

@@ -20,7 +20,7 @@ use crate::ledger::ReadError;
 use crate::record::{Record, RootKind};
 use crate::request::Name;
 
-use super::provenance::{is_path, record_at, text_key};
+use super::provenance::{path_of, record_at, text_key};
 use super::question_state::AnswerState;
 use super::reader::{Cassette, CassetteError};
 
@@ -59,7 +59,7 @@ impl Selection {
         match self {
             Self::Read(path) => roots.any(|root| {
                 let contains_path = || Path::new(path).starts_with(&root.name);
-                (is_path(root.kind) && root.name == *path)
+                path_of(root).is_some_and(|it| it == *path)
                     || (root.kind == RootKind::Tree && contains_path())
             }),
             // A `Question` root is not a dependency, but a label with the id of the tool call.

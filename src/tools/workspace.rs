@@ -52,7 +52,7 @@ pub(super) enum Choice {
 
 /// How the name of a dependency begins that a nested tool has in another workspace. The rest is an
 /// [`Elsewhere`] as JSON.
-const ELSEWHERE: &str = "=in ";
+const ELSEWHERE: &str = crate::record::Root::ELSEWHERE;
 
 #[derive(Serialize, Deserialize)]
 struct Elsewhere {

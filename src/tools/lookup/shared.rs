@@ -186,6 +186,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let found = self.lookup_or_claim(&question, terms).await;
             let answer = match answer_or_turn(found)? {
                 Ok(answer) => answer,
+                // A run that adds a dependency would end beyond what a lookup walks.
+                Err(Turn::Ours(claim)) if question.lists.len() + 1 >= MAX_CHAIN_LEN => {
+                    claim.abandon("its chain of questions is full").await;
+                    break;
+                }
                 Err(turn) => return self.miss(asked, question, not_before > 0, turn).await,
             };
             if let Some(list) = Dependency::decode_list(&answer.reply) {
@@ -233,7 +238,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 }
             };
         }
-        Ok(Found::alone(replaceable.unwrap_or_else(|| asked.first.clone()), false))
+        Ok(Found::anew(asked, replaceable, &question))
     }
 
     /// A generator of another program stands still while its consumer works, so its items so far
@@ -313,6 +318,14 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 }
 
 impl Found {
+    /// Starts a new chain in place of the one that has led to `last`. Without a question whose
+    /// latest list wins, the first list has to be retracted.
+    fn anew(asked: &Asked, replaceable: Option<Question>, last: &Question) -> Self {
+        let replaced = last.lists.first().copied().filter(|_| replaceable.is_none());
+        let question = replaceable.unwrap_or_else(|| asked.first.clone());
+        Self::Miss(Missed { question, is_unusable: false, replaced, turn: Turn::Alone })
+    }
+
     fn alone(question: Question, is_unusable: bool) -> Self {
         Self::Miss(Missed { question, is_unusable, replaced: None, turn: Turn::Alone })
     }

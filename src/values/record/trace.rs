@@ -68,6 +68,11 @@ pub struct Root {
 }
 
 impl Root {
+    /// How the name of an input begins that a nested tool has in another directory. The rest is
+    /// JSON, with that directory and the input's own `kind` and `name`.
+    #[cfg(feature = "node")]
+    pub(crate) const ELSEWHERE: &str = "=in ";
+
     /// A hash of those roots that are [inputs](Trace::inputs).
     pub(crate) fn digest_of_inputs(roots: &[Self]) -> Digest {
         let inputs: Vec<_> = roots.iter().filter(|root| root.is_input()).collect();

@@ -123,3 +123,39 @@ async fn one_path_among_many_answers_is_found() {
     recorded.join_all().await;
     assert_eq!(forget(&at.node, Forget::path("777").expect("a path")).await, 1);
 }
+
+#[tokio::test]
+async fn a_path_reaches_the_callers_of_a_tool_with_its_own_directory() {
+    use super::nested::{Text, origin, outer, value};
+    let at = Fixture::new();
+    at.write("file", "1");
+    let read = async |call: Call, path: String| Ok(call.read_to_string(path).await?);
+    let read: Text = at.node.tool("read", 1, read).in_dir(at.folder.path());
+    let summary = outer(&at.node, read.clone());
+    value(&summary).await;
+    assert_eq!(forget(&at.node, Forget::path("file").unwrap()).await, 2);
+    value(&read).await;
+    assert_eq!(origin(&summary).await, Origin::Computed);
+}
+
+#[tokio::test]
+async fn a_tool_that_reads_one_more_file_each_time_stays_cached() {
+    use super::nested::{Text, origin, value};
+    let at = Fixture::new();
+    let count: Text = at.node.tool("count", 1, async |call: Call, _: String| {
+        let mut count = 0;
+        while call.exists(count.to_string()).await? {
+            count += 1;
+        }
+        Ok(count.to_string())
+    });
+    let count = count.in_dir(at.folder.path());
+    let tools = [count.clone().observed(), count];
+    for files in 0..35 {
+        for tool in &tools {
+            assert_eq!(value(tool).await, files.to_string());
+            assert_ne!(origin(tool).await, Origin::Computed, "with {files} files");
+        }
+        at.write(&files.to_string(), "");
+    }
+}
