@@ -26,6 +26,9 @@ pub(crate) enum Group<'a> {
     Forgotten(ContentId, Digest),
     /// The same results, after a later run for these inputs. Any member has a say over them.
     Replaced(ContentId, Digest),
+    /// The results of this call whose runs were under way at this time, whatever they have read.
+    /// Each time has its own group, since a later cutoff would take the place of an earlier one.
+    UnderWay(ContentId, u64),
     /// The records whose trace names this path.
     Path(&'a str),
 }
@@ -47,6 +50,11 @@ impl Group<'_> {
             Self::Replaced(call, inputs) => {
                 (prefix_of(call), postcard::to_stdvec(&("replaced", inputs)))
             }
+            Self::UnderWay(call, at) => {
+                let mut id = [0; 32];
+                id[24..].copy_from_slice(&at.to_be_bytes());
+                return with_prefix(prefix_of(call), id);
+            }
             Self::Path(path) => (PATHS, postcard::to_stdvec(&("path", path))),
         };
         let hash = Digest::of(&encoded.expect("plain values encode into memory"));
@@ -59,6 +67,8 @@ pub(super) struct Cutoff {
     pub(super) retraction: Retraction,
     /// Whether it stems from a later answer for the same inputs.
     is_replacement: bool,
+    /// Whether it leaves the runs that had ended by its time.
+    spares_ended: bool,
 }
 
 impl Cassette {
@@ -85,7 +95,8 @@ impl Cassette {
 
     /// Whether a cutoff covers this record.
     pub(super) fn is_cut_off(&self, record: &Record) -> bool {
-        self.cutoffs(record.trace.as_ref()).iter().any(|Cutoff { retraction, is_replacement }| {
+        self.cutoffs(record.trace.as_ref()).iter().any(|cutoff| {
+            let Cutoff { retraction, is_replacement, spares_ended } = cutoff;
             let covers_others = if *is_replacement {
                 self.replaces(&self.inner.retractions.read(), retraction, record)
             } else {
@@ -95,8 +106,10 @@ impl Cassette {
             // A record is dated just after a cutoff from the future; see `date_among_cutoffs`.
             let was_running =
                 record.began_at() < until && until.saturating_add(1) < record.made_at();
+            let is_spared = *spares_ended && record.observed_at < until;
             (covers_others || retraction.concerns(record.producer))
                 && (record.observed_at <= until || was_running)
+                && !is_spared
         })
     }
 
@@ -133,6 +146,8 @@ impl Cassette {
         if let Some(call) = trace.call().filter(|call| has_any(prefix_of(*call)))
             && let Some(inputs) = trace.inputs_digest()
         {
+            let all_times = [0, u64::MAX].map(|at| Group::UnderWay(call, at).id());
+            groups.extend(set.between(all_times).map(|it| Group::UnderWay(call, it.until)));
             for inputs in [inputs, Group::ALL_INPUTS] {
                 groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
             }
@@ -142,7 +157,10 @@ impl Cassette {
         groups.extend(paths.iter().map(|path| Group::Path(path)));
         let of_group = |group: Group<'_>| {
             let is_replacement = matches!(group, Group::Replaced(..));
-            set.of_question(group.id()).map(move |it| Cutoff { retraction: *it, is_replacement })
+            let spares_ended = matches!(group, Group::UnderWay(..));
+            let cutoff =
+                move |it: &Retraction| Cutoff { retraction: *it, is_replacement, spares_ended };
+            set.of_question(group.id()).map(cutoff)
         };
         groups.into_iter().flat_map(of_group).collect()
     }

@@ -140,9 +140,8 @@ impl Replacement {
         let Some(new) = own.max_by_key(|it| it.observed_at) else { return Ok(None) };
         let Some(trace) = &new.trace else { return Ok(None) };
         let Some(call) = trace.call() else { return Ok(None) };
-        if call == id || cassette.is_withdrawn(&new) {
-            // It has no other keys, or they may have the refresh that has overtaken it. But an
-            // earlier run may be under way on a member that is away.
+        if call == id {
+            // It has no other keys. But an earlier run may be under way on a member that is away.
             return Ok(Some(Self { new, old: Vec::new() }));
         }
         let is_replaced = |old: &Record| {
@@ -151,8 +150,13 @@ impl Replacement {
                 && !cassette.is_retracted(old.request, old.answer())
                 && !cassette.is_withdrawn(old)
         };
-        let earlier = tool_results(cassette, call)?.into_iter().skip_while(|it| *it != new);
-        let old = earlier.filter(is_replaced).collect();
+        let all = tool_results(cassette, call)?.into_iter();
+        let old = if cassette.is_withdrawn(&new) {
+            // The others may include the refresh that has overtaken it.
+            all.filter(|it| it.observed_at < new.began_at()).filter(is_replaced).collect()
+        } else {
+            all.skip_while(|it| *it != new).filter(is_replaced).collect()
+        };
         Ok(Some(Self { new, old }))
     }
 
@@ -233,6 +237,7 @@ impl Node {
         if self.fleet_uses_bucket() {
             groups.push((Group::Forgotten(call, Group::ALL_INPUTS), now));
         }
+        groups.push((Group::UnderWay(call, now), now));
         for digest in inputs {
             groups.push((Group::Forgotten(call, digest), now));
             if are_replaced {

@@ -330,10 +330,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 return Ok((question, Ok(answer)));
             };
             former = question.has_unchecked_calls(&dependencies).then(|| question.clone());
-            question = self
-                .next_question(&question, dependencies)
-                .await?
-                .after(question.id, &answer.reply);
+            question =
+                self.next_question(&question, dependencies).await?.after(&question, &answer.reply);
         }
         Ok((question, Err(NotHeld::NeverSeen)))
     }

@@ -53,6 +53,8 @@ pub(super) struct Question {
     pub(super) chosen: Chosen,
     /// The earlier questions of the chain, each with the digest of the list that led on from it.
     pub(super) lists: Vec<(ContentId, Digest)>,
+    /// Those of them whose latest list wins, in full, for a refresh to renew.
+    pub(super) dated_lists: Vec<Arc<(Request, Reply)>>,
 }
 
 impl Question {
@@ -68,8 +70,8 @@ impl Question {
         let id = request.id()?;
         // Naming the enclosing question lets the node detect deadlocks between callers.
         request.options.parent = tool.callers.check(id, &tool.class, &tool.workspace)?;
-        let (fingerprints, tools, chosen, lists) = Default::default();
-        Ok(Self { id, first: id, request, fingerprints, tools, chosen, lists })
+        let (fingerprints, tools, chosen, lists, dated_lists) = Default::default();
+        Ok(Self { id, first: id, request, fingerprints, tools, chosen, lists, dated_lists })
     }
 
     /// The entry of a record's trace that identifies the call: the id of the first question. After
@@ -113,8 +115,11 @@ impl Question {
     }
 
     /// Notes that this question follows from `list`, the answer to the question `earlier`.
-    pub(super) fn after(mut self, earlier: ContentId, list: &Reply) -> Self {
-        self.lists.push((earlier, list.answer()));
+    pub(super) fn after(mut self, earlier: &Self, list: &Reply) -> Self {
+        self.lists.push((earlier.id, list.answer()));
+        if earlier.request.class == Class::Observed {
+            self.dated_lists.push(Arc::new((earlier.request.clone(), list.clone())));
+        }
         self
     }
 

@@ -19,6 +19,7 @@ use crate::reply::Reply;
 use crate::request::Class;
 use crate::tools::question::{MAX_CHAIN_LEN, Question};
 use crate::tools::run::{OLDER_NODE, is_later, provenance, warn_of_older_answer};
+use crate::tools::workspace::elsewhere;
 use crate::tools::{Forget, Tool};
 
 impl<A: Serialize, T, E> Tool<A, T, E> {
@@ -59,7 +60,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(has_retracted)
     }
 
-    /// The digests of the sets of inputs that are known to be current: that of `last`, which ends
+    /// The digests of the sets of inputs that may be current: that of `last`, which ends
     /// the call's chain, and those of the node's other results.
     async fn current_inputs(&self, last: &Question) -> Result<Vec<Digest>, EvalError> {
         let dependency = |root: &Root| Dependency { kind: root.kind, name: root.name.clone() };
@@ -70,13 +71,17 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         traces.retain(|it| !it.contradicts(&of_key));
 
         // Asking a client for a further variable would make it repeat its call.
-        let is_file = |it: &&Root| !matches!(it.kind, RootKind::External | RootKind::Tree);
-        let files = traces.iter().flat_map(Trace::inputs).filter(is_file).map(dependency);
-        let unknown: BTreeSet<_> = files.filter(|it| !state.contains_key(it)).collect();
+        let can_check = |it: &&Root| {
+            let kind = elsewhere(it.kind, &it.name).map_or(it.kind, |(_, inner)| inner.kind);
+            kind != RootKind::Tree && !(kind == RootKind::External && self.workspace.is_foreign())
+        };
+        let inputs = traces.iter().flat_map(Trace::inputs).filter(can_check).map(dependency);
+        let unknown: BTreeSet<_> = inputs.filter(|it| !state.contains_key(it)).collect();
         state.extend(self.current_fingerprints(Vec::from_iter(unknown)).await?);
 
-        let is_current = |root: &Root| state.get(&dependency(root)) == Some(&root.fingerprint);
-        traces.retain(|it| it.inputs().all(is_current));
+        let may_be_current =
+            |root: &Root| state.get(&dependency(root)).is_none_or(|now| *now == root.fingerprint);
+        traces.retain(|it| it.inputs().all(may_be_current));
         Ok(traces.iter().chain([&of_key]).filter_map(Trace::inputs_digest).collect())
     }
 
@@ -101,6 +106,24 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(is_later(&self.host, &record, reply).await)
     }
 
+    /// Records the lists that lead to a replacement again. Otherwise a newer list, as from across
+    /// a partition, would lead past it to an older observation that has read other files.
+    pub(super) async fn renew_lists(&self, recorded: &Question) -> Result<(), EvalError> {
+        if recorded.dated_lists.is_empty() {
+            return Ok(());
+        }
+        let Some(own) = self.host.record_of(recorded.id).await? else { return Ok(()) };
+        let others = self.host.select(Selection::Of(recorded.first)).await?;
+        if others.iter().any(|it| it.request != own.request && it.began_at() > own.began_at()) {
+            return Ok(());
+        }
+        for step in recorded.dated_lists.iter().rev() {
+            let (request, list) = step.as_ref().clone();
+            self.host.record_evaluated(request, list.into()).await?;
+        }
+        Ok(())
+    }
+
     /// Retracts what a lookup would still find in place of the `reply` of a refresh. `recorded` is
     /// the reply's question, if it has been recorded. `old` was found before the run.
     async fn forget_replaced(
@@ -117,6 +140,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             return Ok(());
         };
         if recorded.request.class == Class::Observed {
+            self.renew_lists(recorded).await?;
             // The old one stays if a cutoff from a clock that is ahead has covered the refresh. Any
             // other that is found now is a later one.
             if old.is_some_and(|(_, answer)| answer != reply.answer())

@@ -54,6 +54,8 @@ struct Missed {
 /// Who runs the tool.
 enum Turn {
     Ours(Claim),
+    /// The run starts a new chain. Others wait for this claim, at the end of the full one.
+    Anew(Claim),
     /// Another caller's run has failed, or was given up.
     Abandoned,
     /// Another caller's run has succeeded, but cannot be cached.
@@ -83,14 +85,23 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Turn::Ours(claim) => {
                     if let Some((reply, recorded)) = run().with_claim(claim).await? {
                         let has_age = self.is_paid() && self.host.age_limit().is_some();
-                        if is_unusable && has_age && recorded.is_some() {
+                        if is_unusable
+                            && has_age
+                            && let Some(recorded) = &recorded
+                        {
                             // If this fails, connected members still follow.
                             let withdraw = self.host.call(calls::withdraw_expired(question.id));
                             drop(Box::pin(withdraw).await);
+                            drop(Box::pin(self.renew_lists(recorded)).await);
                         }
                         return Ok((reply, Origin::Computed, recorded));
                     }
                     in_vain += 1;
+                }
+                Turn::Anew(claim) => {
+                    let (reply, recorded) = Box::pin(run().alone(true)).await?;
+                    claim.abandon("its chain of questions was full").await;
+                    return Ok((reply, Origin::Computed, recorded));
                 }
                 Turn::Abandoned if self.is_paid() => failed += 1,
                 Turn::Abandoned | Turn::Uncacheable => in_vain += 1,
@@ -111,7 +122,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     pub(super) async fn answer_of_others(&self, asked: &Asked) -> Result<Option<Hit>, EvalError> {
         match self.search(asked).await? {
             Found::Hit(hit) => return Ok(Some(hit)),
-            Found::Miss(Missed { turn: Turn::Ours(claim), .. }) => {
+            Found::Miss(Missed { turn: Turn::Ours(claim) | Turn::Anew(claim), .. }) => {
                 claim.abandon("the policy forbids recording").await;
             }
             Found::Miss(_) => {}
@@ -188,8 +199,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Ok(answer) => answer,
                 // A run that adds a dependency would end beyond what a lookup walks.
                 Err(Turn::Ours(claim)) if question.lists.len() + 1 >= MAX_CHAIN_LEN => {
-                    claim.abandon("its chain of questions is full").await;
-                    break;
+                    return Ok(Found::anew(asked, replaceable, &question, Turn::Anew(claim)));
                 }
                 Err(turn) => return self.miss(asked, question, not_before > 0, turn).await,
             };
@@ -198,7 +208,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     replaceable.get_or_insert_with(|| question.clone());
                 }
                 let next = self.next_question(&question, list).await?;
-                (question, not_before) = (next.after(question.id, &answer.reply), 0);
+                (question, not_before) = (next.after(&question, &answer.reply), 0);
                 continue;
             }
             if self.is_of_retracted_run(&answer).await? {
@@ -238,7 +248,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 }
             };
         }
-        Ok(Found::anew(asked, replaceable, &question))
+        Ok(Found::anew(asked, replaceable, &question, Turn::Alone))
     }
 
     /// A generator of another program stands still while its consumer works, so its items so far
@@ -320,10 +330,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 impl Found {
     /// Starts a new chain in place of the one that has led to `last`. Without a question whose
     /// latest list wins, the first list has to be retracted.
-    fn anew(asked: &Asked, replaceable: Option<Question>, last: &Question) -> Self {
+    fn anew(asked: &Asked, replaceable: Option<Question>, last: &Question, turn: Turn) -> Self {
         let replaced = last.lists.first().copied().filter(|_| replaceable.is_none());
         let question = replaceable.unwrap_or_else(|| asked.first.clone());
-        Self::Miss(Missed { question, is_unusable: false, replaced, turn: Turn::Alone })
+        Self::Miss(Missed { question, is_unusable: false, replaced, turn })
     }
 
     fn alone(question: Question, is_unusable: bool) -> Self {

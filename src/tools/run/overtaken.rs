@@ -44,7 +44,7 @@ impl Run {
             let Some(fingerprints) = self.fingerprints(inputs, read).await? else {
                 return Ok(None);
             };
-            last = last.extended(fingerprints)?.after(last.id, &list);
+            last = last.extended(fingerprints)?.after(&last, &list);
             first_list.get_or_insert(list);
         }
         Ok(first_list.map(|list| Overtaken { list, last }))

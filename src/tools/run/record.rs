@@ -49,7 +49,7 @@ pub(in crate::tools) async fn record(
         if full_question.fingerprints.contains_key(&Dependency::machine()) {
             list.facts.evaluator = LOCAL_EVALUATOR.into();
         }
-        full_question = full_question.extended(step)?.after(full_question.id, &list);
+        full_question = full_question.extended(step)?.after(&full_question, &list);
         lists.push((list, full_question.request.clone()));
     }
     let (local, kind, id) = (host.clone(), question.request.kind(), full_question.id);

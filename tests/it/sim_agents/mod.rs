@@ -1,6 +1,7 @@
 //! Async agents on a simulated fleet.
 
 mod accepted;
+mod chosen_files;
 mod clocks;
 mod cutoffs;
 mod failures;

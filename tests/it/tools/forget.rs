@@ -159,3 +159,22 @@ async fn a_tool_that_reads_one_more_file_each_time_stays_cached() {
         at.write(&files.to_string(), "");
     }
 }
+
+#[tokio::test]
+async fn forget_reaches_a_version_that_reads_more_in_its_own_directory() {
+    use super::nested::{origin, outer, value};
+    let at = Fixture::new();
+    let review = |version| {
+        let read = move |call: Call, _: String| async move {
+            for file in 0..version {
+                call.exists(format!("{file}")).await?;
+            }
+            Ok(String::new())
+        };
+        outer(&at.node, at.node.tool("read", version, read).key(&()).in_dir(at.folder.path()))
+    };
+    value(&review(1)).await;
+    value(&review(2)).await;
+    assert!(review(1).forget(&"file".to_owned()).await.unwrap());
+    assert_eq!(origin(&review(2)).await, Origin::Computed);
+}
