@@ -237,7 +237,10 @@ impl Node {
         if self.fleet_uses_bucket() {
             groups.push((Group::Forgotten(call, Group::ALL_INPUTS), now));
         }
-        groups.push((Group::UnderWay(call, now), now));
+        // These add up, so they are not made for each call of a tool that always refreshes.
+        if !are_replaced && !inputs.contains(&Group::ALL_INPUTS) {
+            groups.push((Group::UnderWay(call, now), now));
+        }
         for digest in inputs {
             groups.push((Group::Forgotten(call, digest), now));
             if are_replaced {

@@ -29,7 +29,7 @@ use super::encoding::Encoded;
 use super::identity::{ASKS_AGAIN, Identity};
 use super::nested::DefinitionsByName;
 use super::question::{Answered, MAX_CHAIN_LEN, Question};
-use super::run::{Returned, Run};
+use super::run::Run;
 use super::tape::Tape;
 use super::variants::{self, outer};
 use super::{NoAnswer, Tool};
@@ -165,12 +165,14 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             } else {
                 Reason::Forced
             };
-            let old = recorded.as_ref().ok().map(Hit::key);
-            let (reply, question) =
-                self.run_alone(&asked, question, recorded.ok(), records).await?;
-            if is_refresh {
-                Box::pin(self.finish_refresh(&asked, &reply, question.as_ref(), old)).await;
-            }
+            let old = recorded.ok();
+            let replaced = old.as_ref().filter(|old| old.would_hide(&question)).map(Hit::key);
+            let run = Run::new(self, question, &asked.arguments, replaced);
+            let (reply, question) = if is_refresh {
+                self.retyped().run_refresh(run, asked, old.as_ref().map(Hit::key)).await?
+            } else {
+                run.alone(records).await?
+            };
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
         }
         .instrument(span)
@@ -184,24 +186,6 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             Err(NoAnswer::Missing(_)) => Ended::Failed(EvalError::Failed("a miss".to_owned())),
         });
         answered
-    }
-
-    /// Runs the tool for this caller only. If `records` is set, its reply replaces `old`.
-    async fn run_alone(
-        &self,
-        asked: &Asked,
-        question: Question,
-        old: Option<Hit>,
-        records: bool,
-    ) -> Result<Returned, EvalError> {
-        let replaced = old.as_ref().filter(|old| old.would_hide(&question)).map(Hit::key);
-        let run = Run::new(self, question, &asked.arguments, replaced);
-        // A call that both reads and records shares its run, so this one is forced.
-        if records && self.class.is_memoised() {
-            run.refresh().await
-        } else {
-            run.alone(records).await
-        }
     }
 
     /// Tells the node of a hit or a miss. `started` is in microseconds since 1970.

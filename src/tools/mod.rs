@@ -123,7 +123,14 @@ pub struct Tool<A, T, E> {
 
 impl<A, T, E> Clone for Tool<A, T, E> {
     fn clone(&self) -> Self {
-        Self {
+        self.retyped()
+    }
+}
+
+impl<A, T, E> Tool<A, T, E> {
+    /// A copy with other types. They matter only for encoding and decoding.
+    fn retyped<B, U, F>(&self) -> Tool<B, U, F> {
+        Tool {
             host: self.host.clone(),
             identity: self.identity.clone(),
             former: self.former.clone(),

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tracing::{Instrument, Span};
@@ -224,8 +225,12 @@ impl Run {
         .await
     }
 
-    /// As [`Self::alone`], for a reply that takes the place of earlier ones.
-    pub(super) async fn refresh(self) -> Result<Returned, EvalError> {
+    /// As [`Self::alone`], for a reply that takes the place of earlier ones. `finish` is part of
+    /// the run, so it does not depend on a caller who may have given up.
+    pub(super) async fn refresh(
+        self,
+        finish: impl FnOnce(Returned) -> BoxFuture<'static, Returned> + Send + 'static,
+    ) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
             let (reply, recording) = run.evaluate(true).await?;
             let recorded = run.record_unclaimed(recording).await;
@@ -234,7 +239,7 @@ impl Run {
                     run.withdraw_replaced(id).await;
                 }
             }
-            Ok((reply, recorded))
+            Ok(finish((reply, recorded)).await)
         })
         .await
     }

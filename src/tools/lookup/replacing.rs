@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use serde::Serialize;
 
 use super::Asked;
@@ -18,9 +20,30 @@ use crate::record::{Root, RootKind, Trace};
 use crate::reply::Reply;
 use crate::request::Class;
 use crate::tools::question::{MAX_CHAIN_LEN, Question};
-use crate::tools::run::{OLDER_NODE, is_later, provenance, warn_of_older_answer};
+use crate::tools::run::{OLDER_NODE, Returned, Run, is_later, provenance, warn_of_older_answer};
 use crate::tools::workspace::elsewhere;
 use crate::tools::{Forget, Tool};
+
+impl Tool<(), (), ()> {
+    /// Runs the tool in place of its earlier answers. `old` is the one that a lookup has found.
+    pub(super) fn run_refresh(
+        mut self,
+        run: Run,
+        asked: Asked,
+        old: Option<(ContentId, Digest)>,
+    ) -> BoxFuture<'static, Result<Returned, EvalError>> {
+        // A run that outlives its caller must not keep the tool defined.
+        (self.variant, self.derived) = (None, None);
+        let finish = move |(reply, recorded): Returned| async move {
+            if let Err(error) = self.forget_replaced(&asked, &reply, recorded.as_ref(), old).await {
+                // The caller must get a reply that may have cost money.
+                warn_of_older_answer(&asked.first, &error);
+            }
+            (reply, recorded)
+        };
+        run.refresh(|returned| finish(returned).boxed()).boxed()
+    }
+}
 
 impl<A: Serialize, T, E> Tool<A, T, E> {
     /// Retracts the results of a call for its inputs as they are now. Returns whether this node has
@@ -85,19 +108,6 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(traces.iter().chain([&of_key]).filter_map(Trace::inputs_digest).collect())
     }
 
-    /// A failure is only a warning, since the caller must get a reply that may have cost money.
-    pub(super) async fn finish_refresh(
-        &self,
-        asked: &Asked,
-        reply: &Reply,
-        recorded: Option<&Question>,
-        old: Option<(ContentId, Digest)>,
-    ) {
-        if let Err(error) = self.forget_replaced(asked, reply, recorded, old).await {
-            warn_of_older_answer(&asked.first, &error);
-        }
-    }
-
     async fn has_later_reply(&self, asked: &Asked, reply: &Reply) -> Result<bool, EvalError> {
         let (_, Ok(hit)) = Box::pin(self.find(asked)).await? else { return Ok(false) };
         let Some(record) = self.host.record_or_successor(&hit.answer).await? else {
@@ -106,20 +116,45 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(is_later(&self.host, &record, reply).await)
     }
 
-    /// Records the lists that lead to a replacement again. Otherwise a newer list, as from across
+    /// Records the lists that lead to a refresh again. Otherwise a newer list, as from across
     /// a partition, would lead past it to an older observation that has read other files.
-    pub(super) async fn renew_lists(&self, recorded: &Question) -> Result<(), EvalError> {
+    async fn renew_lists(&self, recorded: &Question) -> Result<(), EvalError> {
         if recorded.dated_lists.is_empty() {
             return Ok(());
         }
         let Some(own) = self.host.record_of(recorded.id).await? else { return Ok(()) };
         let others = self.host.select(Selection::Of(recorded.first)).await?;
         if others.iter().any(|it| it.request != own.request && it.began_at() > own.began_at()) {
-            return Ok(());
+            // That later run may need another list.
+            for (id, list) in &recorded.lists {
+                if self.host.record_of(*id).await?.is_some_and(|it| it.answer() != *list) {
+                    return Ok(());
+                }
+            }
         }
         for step in recorded.dated_lists.iter().rev() {
             let (request, list) = step.as_ref().clone();
             self.host.record_evaluated(request, list.into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Retracts the answer to the question at which a refresh began. A lookup no longer leads there
+    /// if the files have changed during the run.
+    async fn forget_unless_later(
+        &self,
+        asked: &Asked,
+        (id, answer): (ContentId, Digest),
+        reply: &Reply,
+    ) -> Result<(), EvalError> {
+        let Some(record) = self.host.record_of(id).await? else { return Ok(()) };
+        if let Some(inputs) = record.trace.as_ref().and_then(Trace::inputs_digest)
+            && record.answer() == answer
+            && !is_later(&self.host, &record, reply).await
+        {
+            let results =
+                CallResults { call: asked.first.id, inputs: [inputs].into(), are_replaced: true };
+            self.host.call_if_known(calls::forget_results(results)).await?;
         }
         Ok(())
     }
@@ -134,6 +169,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         old: Option<(ContentId, Digest)>,
     ) -> Result<(), EvalError> {
         let Some(recorded) = recorded else {
+            if let Some(old) = old.filter(|_| reply.status.is_ok()) {
+                self.forget_unless_later(asked, old, reply).await?;
+            }
             if reply.status.is_ok() && !self.has_later_reply(asked, reply).await? {
                 self.forget_results(asked).await?;
             }

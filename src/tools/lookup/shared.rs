@@ -54,8 +54,6 @@ struct Missed {
 /// Who runs the tool.
 enum Turn {
     Ours(Claim),
-    /// The run starts a new chain. Others wait for this claim, at the end of the full one.
-    Anew(Claim),
     /// Another caller's run has failed, or was given up.
     Abandoned,
     /// Another caller's run has succeeded, but cannot be cached.
@@ -85,23 +83,14 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Turn::Ours(claim) => {
                     if let Some((reply, recorded)) = run().with_claim(claim).await? {
                         let has_age = self.is_paid() && self.host.age_limit().is_some();
-                        if is_unusable
-                            && has_age
-                            && let Some(recorded) = &recorded
-                        {
+                        if is_unusable && has_age && recorded.is_some() {
                             // If this fails, connected members still follow.
                             let withdraw = self.host.call(calls::withdraw_expired(question.id));
                             drop(Box::pin(withdraw).await);
-                            drop(Box::pin(self.renew_lists(recorded)).await);
                         }
                         return Ok((reply, Origin::Computed, recorded));
                     }
                     in_vain += 1;
-                }
-                Turn::Anew(claim) => {
-                    let (reply, recorded) = Box::pin(run().alone(true)).await?;
-                    claim.abandon("its chain of questions was full").await;
-                    return Ok((reply, Origin::Computed, recorded));
                 }
                 Turn::Abandoned if self.is_paid() => failed += 1,
                 Turn::Abandoned | Turn::Uncacheable => in_vain += 1,
@@ -122,7 +111,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     pub(super) async fn answer_of_others(&self, asked: &Asked) -> Result<Option<Hit>, EvalError> {
         match self.search(asked).await? {
             Found::Hit(hit) => return Ok(Some(hit)),
-            Found::Miss(Missed { turn: Turn::Ours(claim) | Turn::Anew(claim), .. }) => {
+            Found::Miss(Missed { turn: Turn::Ours(claim), .. }) => {
                 claim.abandon("the policy forbids recording").await;
             }
             Found::Miss(_) => {}
@@ -199,7 +188,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Ok(answer) => answer,
                 // A run that adds a dependency would end beyond what a lookup walks.
                 Err(Turn::Ours(claim)) if question.lists.len() + 1 >= MAX_CHAIN_LEN => {
-                    return Ok(Found::anew(asked, replaceable, &question, Turn::Anew(claim)));
+                    claim.abandon("its chain of questions is full").await;
+                    break;
                 }
                 Err(turn) => return self.miss(asked, question, not_before > 0, turn).await,
             };
@@ -248,7 +238,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 }
             };
         }
-        Ok(Found::anew(asked, replaceable, &question, Turn::Alone))
+        Ok(Found::anew(asked, replaceable, &question))
     }
 
     /// A generator of another program stands still while its consumer works, so its items so far
@@ -330,10 +320,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 impl Found {
     /// Starts a new chain in place of the one that has led to `last`. Without a question whose
     /// latest list wins, the first list has to be retracted.
-    fn anew(asked: &Asked, replaceable: Option<Question>, last: &Question, turn: Turn) -> Self {
+    fn anew(asked: &Asked, replaceable: Option<Question>, last: &Question) -> Self {
         let replaced = last.lists.first().copied().filter(|_| replaceable.is_none());
         let question = replaceable.unwrap_or_else(|| asked.first.clone());
-        Self::Miss(Missed { question, is_unusable: false, replaced, turn })
+        Self::Miss(Missed { question, is_unusable: false, replaced, turn: Turn::Alone })
     }
 
     fn alone(question: Question, is_unusable: bool) -> Self {

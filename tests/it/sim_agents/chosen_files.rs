@@ -70,3 +70,29 @@ fn forget_reaches_a_refresh_that_is_under_way() {
         check(&fleet, [(0, 3, 4, "a"), (0, 6, 9, "b")], LATE).await;
     });
 }
+
+#[test]
+fn an_unrecorded_refresh_retracts_after_its_caller_has_left_and_its_file_has_changed() {
+    sim::fleet(1).seeds(1).run(async |fleet| {
+        let file = fleet.workspace(0).join("a");
+        let session = fleet.spawn(0, move |host: Host| {
+            let file = file.clone();
+            async move {
+                let unrecorded = host.tool("agent", 1, async |call: Call, (): ()| {
+                    sleep(Duration::from_secs(5)).await;
+                    let _ = call.now();
+                    Ok::<u64, ToolError>(0)
+                });
+                let unrecorded = unrecorded.observed().identity("agent").key(&());
+                agent(&host, (0, 1, 1, "a")).call(&()).await.unwrap();
+                let refresh = tokio::time::timeout(Duration::from_secs(1), unrecorded.refresh(&()));
+                assert!(refresh.await.is_err());
+                std::fs::write(&file, "").unwrap();
+                sleep(Duration::from_secs(10)).await;
+                std::fs::remove_file(file).unwrap();
+                agent(&host, (0, 2, 2, "a")).call(&()).await.unwrap().value
+            }
+        });
+        assert_eq!(session.join().await, 2);
+    });
+}
