@@ -120,7 +120,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let asked = Asked { may_run: plan.runs, ..asked };
             if is_memoised && plan.reads_cache && plan.runs && plan.records {
                 let answered = match self.place {
-                    Place::Here => self.shared_answer(&asked).await?,
+                    // Boxed, or the future of every caller would grow.
+                    Place::Here => Box::pin(self.shared_answer(&asked)).await?,
                     _ => Box::pin(self.placed_answer(&asked)).await?,
                 };
                 if plan.is_once && answered.2.is_some() {
@@ -134,7 +135,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let (question, recorded) = if is_refresh {
                 Box::pin(self.find_to_replace(&asked)).await?
             } else if is_memoised && plan.reads_cache {
-                self.find(&asked).await?
+                Box::pin(self.find(&asked)).await?
             } else {
                 (asked.first.clone(), Err(NotHeld::NeverSeen))
             };
@@ -171,7 +172,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let (reply, question) = if is_refresh {
                 self.retyped().run_refresh(run, asked, old.as_ref().map(Hit::key)).await?
             } else {
-                run.alone(records).await?
+                Box::pin(run.alone(records)).await?
             };
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
         }
