@@ -11,6 +11,10 @@ use std::time::{Duration, Instant};
 use evalmesh::sim::{self, Faults, Fleet, FleetTest, Scenario};
 use evalmesh::{Call, Host, ToolError};
 
+/// The allocator of the `evalmesh` program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 async fn model(_: Call, prompt: u32) -> Result<String, ToolError> {
     tokio::time::sleep(Duration::from_millis(100)).await;
     Ok(format!("the answer to {prompt}"))

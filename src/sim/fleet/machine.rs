@@ -62,6 +62,8 @@ pub(super) struct Running {
     written_at: Option<Duration>,
     /// Until when the node needs no step, unless a process gives it work.
     idle_until: Duration,
+    /// Whether the node has run since its frames were last taken.
+    pub(super) has_moved: bool,
 }
 
 impl<'a> Machine<'a> {
@@ -129,8 +131,13 @@ impl<'a> Machine<'a> {
         let builder = Node::builder().jobs(jobs).memory_budget(scenario.disk.ram * 1024);
         let (index, mut process) = (self.index, self.process(Some(self.index)));
         let node = process.enter(|| SteppedNode::start(configure(index, builder), parts, adapt))?;
-        self.running =
-            Some(Running { process, node, written_at: None, idle_until: Duration::ZERO });
+        self.running = Some(Running {
+            process,
+            node,
+            written_at: None,
+            idle_until: Duration::ZERO,
+            has_moved: true,
+        });
         if self.clients.is_none() {
             self.clients = has_daemons.then(|| self.process(Some(index)));
             for agent in std::mem::take(&mut self.agents) {
@@ -177,8 +184,8 @@ impl<'a> Machine<'a> {
 
     /// Calls a function with the node, as part of its process.
     pub(super) fn with_node(&mut self, function: impl FnOnce(&mut SteppedNode)) {
-        if let Some(Running { process, node, idle_until, .. }) = &mut self.running {
-            *idle_until = Duration::ZERO;
+        if let Some(Running { process, node, idle_until, has_moved, .. }) = &mut self.running {
+            (*idle_until, *has_moved) = (Duration::ZERO, true);
             process.enter(|| function(node));
         }
     }
@@ -208,10 +215,10 @@ impl<'a> Machine<'a> {
 
     /// Moves the loop and the recorder of the node. Returns when one of them is due again.
     fn step_node(&mut self) -> Option<Duration> {
-        let Running { process, node, written_at, idle_until } = self.running.as_mut()?;
+        let Running { process, node, written_at, idle_until, has_moved } = self.running.as_mut()?;
         let (trace, now) = (&self.trace, self.trace.now());
-        let has_work =
-            node.has_events() || node.recorder.due().is_some() || !lock(&self.backlog).is_empty();
+        let is_called = self.clients.is_some() && !lock(&self.backlog).is_empty();
+        let has_work = is_called || node.has_events() || node.recorder.due().is_some();
         self.has_had_work |= has_work;
         if self.is_dozing {
             return None;
@@ -219,9 +226,12 @@ impl<'a> Machine<'a> {
         if !has_work && now < *idle_until {
             return Some(*idle_until);
         }
+        *has_moved = true;
         process.enter(|| {
-            for client in std::mem::take(&mut *lock(&self.backlog)) {
-                node.accept(client);
+            if is_called {
+                for client in std::mem::take(&mut *lock(&self.backlog)) {
+                    node.accept(client);
+                }
             }
             if written_at.take_if(|at| *at <= now).is_some() {
                 node.recorder.write();

@@ -29,9 +29,13 @@ pub(super) struct Process<'a> {
     /// The tasks that need not be `Send`: agents, or the body of the test.
     tasks: FuturesUnordered<LocalBoxFuture<'a, ()>>,
     woken: Arc<Flag>,
+    /// Sets `woken`.
+    waker: Waker,
     marker: Arc<Marker>,
     /// The time on the runtime's clock.
     clock: Duration,
+    /// The tick up to which its timers have fired.
+    fired_at: Option<Duration>,
     active_at: Duration,
     /// The second in which its [`ClockWatchers`] were last called.
     watched_in: u64,
@@ -89,6 +93,7 @@ impl<'a> Process<'a> {
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true).event_interval(1).global_queue_interval(1);
         let runtime = builder.build().expect("a runtime without I/O needs nothing of the system");
+        let woken = Arc::<Flag>::default();
         Self {
             active_at: context.trace.now(),
             context: Arc::new(context),
@@ -97,7 +102,9 @@ impl<'a> Process<'a> {
             marker: Marker::spawn(&runtime),
             runtime: Some(runtime),
             tasks: FuturesUnordered::new(),
-            woken: Arc::default(),
+            waker: Waker::from(Arc::clone(&woken)),
+            woken,
+            fired_at: None,
             clock: Duration::ZERO,
             watched_in: 0,
             check_at: None,
@@ -120,12 +127,7 @@ impl<'a> Process<'a> {
     pub(super) fn enter<T>(&mut self, function: impl FnOnce() -> T) -> T {
         let _process = simulated::enter(self.context.clone());
         let _runtime = self.handle.enter();
-        let now = self.context.trace.now();
-        if now > self.clock {
-            // The first poll moves the clock.
-            tokio::time::advance(now.saturating_sub(self.clock)).now_or_never();
-            self.clock = now;
-        }
+        advance(&mut self.clock, self.context.trace.now());
         function()
     }
 
@@ -152,14 +154,11 @@ impl<'a> Process<'a> {
             let message = "a task is always ready and never waits for time to pass".to_owned();
             self.context.fail(BUSY, message);
         }
-        if now > self.clock {
-            self.enter(|| ());
-        }
         if now.as_secs() > self.watched_in {
             self.watched_in = now.as_secs();
             self.context.statics().get::<ClockWatchers>().tell(self.context.unix_micros());
         }
-        let has_run = self.run_until_idle();
+        let has_run = self.run_until_idle(now);
         if has_run {
             self.active_at = now;
         }
@@ -177,24 +176,28 @@ impl<'a> Process<'a> {
     /// The runtime polls the future of `block_on`, then one task, and then its timers. The task is
     /// the oldest that is ready. So if the marker runs in the turn after it was queued, nothing
     /// else is ready. The future is always ready, so the runtime never moves its clock by itself.
-    fn run_until_idle(&mut self) -> bool {
-        let Self { runtime: Some(runtime), tasks, woken, marker, polls_left, .. } = self else {
+    fn run_until_idle(&mut self, now: Duration) -> bool {
+        let Self { runtime: Some(runtime), tasks, woken, waker, marker, polls_left, clock, .. } =
+            self
+        else {
             return false;
         };
         let _process = simulated::enter(self.context.clone());
-        let waker = Waker::from(Arc::clone(woken));
         let mut has_run = self.metrics.global_queue_depth() > 0;
-        let mut has_fired_timers = false;
+        let tick = whole_ticks(now);
+        let mut has_fired_timers = self.fired_at.replace(tick) == Some(tick);
         // Whether nothing has run since the marker was queued.
         let mut is_idle = false;
         runtime.block_on(poll_fn(|context| {
+            advance(clock, now);
             if *polls_left == 0 {
                 return Poll::Ready(());
             }
             *polls_left -= 1;
-            let is_woken = woken.0.swap(false, Ordering::Relaxed);
+            let is_woken = woken.0.load(Ordering::Relaxed);
             if is_woken {
-                let context = &mut task::Context::from_waker(&waker);
+                woken.0.store(false, Ordering::Relaxed);
+                let context = &mut task::Context::from_waker(waker);
                 while tasks.poll_next_unpin(context) == Poll::Ready(Some(())) {}
             }
             has_run |= is_woken;
@@ -224,6 +227,15 @@ impl Drop for Process<'_> {
             // A plain drop would wait for threads that the user's code has started.
             runtime.map(Runtime::shutdown_background)
         });
+    }
+}
+
+/// Moves the clock of the current runtime, which shows `clock`.
+fn advance(clock: &mut Duration, now: Duration) {
+    if now > *clock {
+        // The first poll does that.
+        tokio::time::advance(now.saturating_sub(*clock)).now_or_never();
+        *clock = now;
     }
 }
 

@@ -1,6 +1,7 @@
 //! The event loop of a play. It runs the test and the machines, one event at a time, until the test
 //! ends, something fails, or the time is up.
 
+mod agenda;
 mod checks;
 mod faults;
 mod idle;
@@ -53,10 +54,7 @@ pub(super) struct World<'a> {
     /// The directions that the test has cut.
     cuts: BTreeSet<(NodeIndex, NodeIndex)>,
     rng: Rng,
-    queue: BTreeMap<Key, Event>,
-    scheduled: u64,
-    /// The [`Event::Run`] of each machine, and then that of the test.
-    runs: Vec<Option<Key>>,
+    agenda: agenda::Agenda,
     /// Whether an [`Event::Scan`] is queued.
     will_scan: bool,
     idle: idle::Idle,
@@ -68,9 +66,6 @@ pub(super) struct World<'a> {
     /// A hash of all frames that were sent, with their times.
     frames_hash: u64,
 }
-
-/// Orders events: by time, and then as they were scheduled.
-type Key = (Duration, u64);
 
 enum Event {
     /// A machine or the test has something to do.
@@ -135,9 +130,7 @@ impl<'a> World<'a> {
             liars: BTreeMap::new(),
             cuts: BTreeSet::new(),
             rng: Rng::stream(seed, Purpose::Faults, u64::MAX),
-            queue: BTreeMap::new(),
-            scheduled: 0,
-            runs: vec![None; ids.len() + 1],
+            agenda: agenda::Agenda::new(ids.len()),
             will_scan: false,
             idle: idle::Idle::default(),
             progress: stall::Progress::default(),
@@ -213,7 +206,7 @@ impl<'a> World<'a> {
             if test.is_due() {
                 continue;
             }
-            let Some(((at, _), event)) = self.queue.pop_first() else { return };
+            let Some((at, event)) = self.agenda.pop() else { return };
             if at > self.settings.time_limit {
                 return self.trace.set_now(self.settings.time_limit);
             }
@@ -251,9 +244,8 @@ impl<'a> World<'a> {
         }
         match (event, resume_at.filter(|at| *at > self.trace.now())) {
             (Event::Run(node), Some(at)) => self.run_at(node, Some(at)),
-            (event, Some(at)) => drop(self.schedule(at, event)),
+            (event, Some(at)) => self.schedule(at, event),
             (Event::Run(node), _) => {
-                self.runs[node] = None;
                 // The loop itself runs the test.
                 if node < self.machines.len() {
                     self.run_machine(node);
@@ -315,20 +307,11 @@ impl<'a> World<'a> {
 
     /// Replaces the [`Event::Run`] of a machine or the test.
     fn run_at(&mut self, index: usize, at: Option<Duration>) {
-        if self.runs[index].is_some_and(|key| Some(key.0) == at && self.queue.contains_key(&key)) {
-            return;
-        }
-        if let Some(key) = self.runs[index] {
-            self.queue.remove(&key);
-        }
-        self.runs[index] = at.map(|at| self.schedule(at, Event::Run(index)));
+        self.agenda.set_run(index, at.map(|at| at.max(self.trace.now())));
     }
 
-    fn schedule(&mut self, at: Duration, event: Event) -> Key {
-        self.scheduled += 1;
-        let key = (at.max(self.trace.now()), self.scheduled);
-        self.queue.insert(key, event);
-        key
+    fn schedule(&mut self, at: Duration, event: Event) {
+        self.agenda.add(at.max(self.trace.now()), event);
     }
 
     fn schedule_after(&mut self, delay: Duration, event: Event) {
@@ -345,7 +328,7 @@ impl<'a> World<'a> {
                 self.machines[node].spawn(agent);
                 self.run_soon(node);
             }
-            Order::Alarm(at, alarm) => drop(self.schedule(at, Event::Alarm(alarm))),
+            Order::Alarm(at, alarm) => self.schedule(at, Event::Alarm(alarm)),
             fault => {
                 self.note_work();
                 self.cause(fault);

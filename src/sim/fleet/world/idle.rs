@@ -60,8 +60,7 @@ impl World<'_> {
             return false;
         }
         let mut nodes = self.machines.iter().filter_map(|machine| machine.running.as_ref());
-        nodes.all(|running| running.node.only_waits())
-            && !self.queue.values().any(|event| matches!(event, Event::Frame { .. }))
+        nodes.all(|running| running.node.only_waits()) && !self.agenda.has_frames()
     }
 
     pub(super) fn wake(&mut self) {

@@ -80,7 +80,10 @@ impl World<'_> {
     }
 
     pub(super) fn send_outgoing(&mut self, node: NodeIndex) {
-        let Some(running) = &self.machines[node].running else { return };
+        let Some(running) = &mut self.machines[node].running else { return };
+        if !std::mem::take(&mut running.has_moved) {
+            return;
+        }
         self.history.peaks.flights = self.history.peaks.flights.max(running.node.in_flight());
         for outgoing in running.node.take_outgoing() {
             match outgoing {

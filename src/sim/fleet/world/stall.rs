@@ -19,6 +19,8 @@ const MAX_LISTED: usize = 10;
 /// When the trace has last grown.
 #[derive(Default)]
 pub(super) struct Progress {
+    /// The simulated second in which that was last looked at.
+    checked_in: u64,
     entries: usize,
     since: Option<(Instant, Duration)>,
 }
@@ -37,7 +39,11 @@ impl World<'_> {
     pub(super) fn report_stall(&mut self) {
         // A seed that fails is played many times.
         static REPORTED: Once = Once::new();
-        let (entries, now) = (self.trace.entries(), self.trace.now());
+        let now = self.trace.now();
+        if std::mem::replace(&mut self.progress.checked_in, now.as_secs()) == now.as_secs() {
+            return;
+        }
+        let entries = self.trace.entries();
         if !self.progress.has_stalled(entries.len(), simulated::now(), now) {
             return;
         }
