@@ -16,8 +16,9 @@ use super::reader::Cassette;
 use crate::id::{ContentId, Digest};
 use crate::identity::Signer;
 use crate::message::Retraction;
-use crate::record::{Record, Trace};
+use crate::record::{Record, RouteStep, Trace};
 use crate::reply::Facts;
+use crate::request::Class;
 
 /// The records that a cutoff is about.
 #[derive(Debug, Clone, Copy)]
@@ -29,6 +30,9 @@ pub(crate) enum Group<'a> {
     /// The results of this call whose runs were under way at this time, whatever they have read.
     /// Each time has its own group, since a later cutoff would take the place of an earlier one.
     UnderWay(ContentId, u64),
+    /// The results of this call whose route has the question of this step, and goes on otherwise.
+    /// They may be for the same files as a later run, so any member has a say over them.
+    OffRoute(ContentId, RouteStep),
     /// The records whose trace names this path.
     Path(&'a str),
 }
@@ -40,6 +44,20 @@ impl Group<'_> {
     /// What a result with this trace replaces.
     pub(crate) fn replaced_by(trace: &Trace) -> Option<Self> {
         Some(Self::Replaced(trace.call()?, trace.inputs_digest()?))
+    }
+
+    /// What an observation may replace without knowing of it.
+    pub(crate) fn off_route_of(record: &Record) -> impl Iterator<Item = Self> {
+        // One of 0.1.0 that has read nothing only seems to answer the first question.
+        let is_known = |it: &&Trace| it.route().last() == Some(RouteStep::end_at(record.request));
+        let trace = record.trace.iter().filter(|_| record.class == Class::Observed);
+        trace.filter(is_known).flat_map(|trace| {
+            trace.route().filter_map(|step| Some(Self::OffRoute(trace.call()?, step)))
+        })
+    }
+
+    fn is_replacement(self) -> bool {
+        matches!(self, Self::Replaced(..) | Self::OffRoute(..))
     }
 
     pub(super) fn id(self) -> ContentId {
@@ -55,6 +73,7 @@ impl Group<'_> {
                 id[24..].copy_from_slice(&at.to_be_bytes());
                 return with_prefix(prefix_of(call), id);
             }
+            Self::OffRoute(call, step) => return with_prefix(prefix_of(call), step.to_bytes()),
             Self::Path(path) => (PATHS, postcard::to_stdvec(&("path", path))),
         };
         let hash = Digest::of(&encoded.expect("plain values encode into memory"));
@@ -83,7 +102,7 @@ impl Cassette {
         let mut times = BTreeMap::new();
         for (group, until) in groups {
             // An administrator's new answer counts no more than anybody's.
-            let of_anybody = is_administrator && !matches!(group, Group::Replaced(..));
+            let of_anybody = is_administrator && !group.is_replacement();
             let latest = times.entry((group.id(), of_anybody)).or_insert(until);
             *latest = until.max(*latest);
         }
@@ -148,6 +167,12 @@ impl Cassette {
         {
             let all_times = [0, u64::MAX].map(|at| Group::UnderWay(call, at).id());
             groups.extend(set.between(all_times).map(|it| Group::UnderWay(call, it.until)));
+            for own in trace.route() {
+                let bound = |list| Group::OffRoute(call, RouteStep { list, ..own }).id();
+                let signed = set.between([0, u64::MAX].map(bound));
+                let steps = signed.map(|it| RouteStep::from_bytes(it.id.as_bytes()));
+                groups.extend(steps.filter(|it| *it != own).map(|it| Group::OffRoute(call, it)));
+            }
             for inputs in [inputs, Group::ALL_INPUTS] {
                 groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
             }
@@ -156,7 +181,7 @@ impl Cassette {
         let paths: Vec<_> = roots.iter().filter_map(path_of).collect();
         groups.extend(paths.iter().map(|path| Group::Path(path)));
         let of_group = |group: Group<'_>| {
-            let is_replacement = matches!(group, Group::Replaced(..));
+            let is_replacement = group.is_replacement();
             let spares_ended = matches!(group, Group::UnderWay(..));
             let cutoff =
                 move |it: &Retraction| Cutoff { retraction: *it, is_replacement, spares_ended };

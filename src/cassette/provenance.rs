@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::id::Digest;
 use crate::ledger::{LedgerReader, ReadError};
-use crate::record::{Record, Root, RootKind};
+use crate::record::{Record, Root, RootKind, RouteStep};
 
 use super::limits::MAX_PROVENANCE_KEYS;
 
@@ -58,7 +58,7 @@ pub(super) fn provenance_keys(record: &Record) -> Vec<u64> {
     let roots = record.trace.iter().flat_map(|trace| &trace.roots);
     let roots = roots.filter_map(|root| match root.kind {
         // The field is a full digest; the method shortens it to 64 bits.
-        RootKind::Question => Some(root.fingerprint.fingerprint()),
+        RootKind::Question if RouteStep::of(root).is_none() => Some(root.fingerprint.fingerprint()),
         _ => path_of(root).map(|path| text_key(&path)),
     });
     let upstream = record.upstream.iter().map(|upstream| upstream.request.fingerprint());

@@ -26,7 +26,7 @@ use crate::error::EvalError;
 use crate::fabric::{ExtendedInput, Input};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Retraction, StoredRetractions};
-use crate::record::{Record, Trace};
+use crate::record::{Record, RouteStep, Trace};
 use crate::request::{Class, Name};
 
 /// Retractions that are written together.
@@ -54,6 +54,8 @@ pub(crate) struct CallResults {
     pub(crate) inputs: BTreeSet<Digest>,
     /// Whether a refresh has replaced them, without being recorded.
     pub(crate) are_replaced: bool,
+    /// Where a lookup leads for these inputs. The results off this route are included.
+    pub(crate) route: Vec<RouteStep>,
 }
 
 impl CallResults {
@@ -126,6 +128,15 @@ fn dependants_of(cassette: &Cassette, id: ContentId) -> Result<BTreeSet<AnswerKe
     Ok(found)
 }
 
+fn latest_own(
+    cassette: &Cassette,
+    me: NodeId,
+    id: ContentId,
+) -> Result<Option<Record>, CassetteError> {
+    let own = cassette.records_of(id)?.into_iter().filter(|it| it.producer == me);
+    Ok(own.max_by_key(|it| it.observed_at))
+}
+
 /// The result of a refresh, and what it replaces under other keys.
 struct Replacement {
     new: Record,
@@ -136,8 +147,7 @@ struct Replacement {
 impl Replacement {
     /// For the latest answer of `me` to `id`. `None` if that is no result of a tool.
     fn find(cassette: &Cassette, me: NodeId, id: ContentId) -> Result<Option<Self>, CassetteError> {
-        let own = cassette.records_of(id)?.into_iter().filter(|it| it.producer == me);
-        let Some(new) = own.max_by_key(|it| it.observed_at) else { return Ok(None) };
+        let Some(new) = latest_own(cassette, me, id)? else { return Ok(None) };
         let Some(trace) = &new.trace else { return Ok(None) };
         let Some(call) = trace.call() else { return Ok(None) };
         if call == id {
@@ -164,7 +174,14 @@ impl Replacement {
     fn groups(&self) -> impl Iterator<Item = (Group<'_>, u64)> {
         let traces = self.old.iter().chain([&self.new]).filter_map(|it| it.trace.as_ref());
         let until = self.until();
-        traces.filter_map(Group::replaced_by).map(move |group| (group, until))
+        traces
+            .filter_map(Group::replaced_by)
+            .map(move |group| (group, until))
+            .chain(self.off_route())
+    }
+
+    fn off_route(&self) -> impl Iterator<Item = (Group<'_>, u64)> {
+        Group::off_route_of(&self.new).map(|group| (group, self.until()))
     }
 
     /// A cutoff also covers the runs that are under way at its time. An observation that has begun
@@ -209,7 +226,7 @@ impl Node {
     /// Returns the questions of those that this node holds.
     pub(crate) async fn forget_results(
         &self,
-        CallResults { call, inputs, are_replaced }: CallResults,
+        CallResults { call, inputs, are_replaced, route }: CallResults,
     ) -> Result<Vec<ContentId>, EvalError> {
         let (cassette, wanted) = (self.cassette().clone(), inputs.clone());
         let find = move || {
@@ -241,6 +258,7 @@ impl Node {
         if !are_replaced && !inputs.contains(&Group::ALL_INPUTS) {
             groups.push((Group::UnderWay(call, now), now));
         }
+        groups.extend(route.into_iter().map(|step| (Group::OffRoute(call, step), now)));
         for digest in inputs {
             groups.push((Group::Forgotten(call, digest), now));
             if are_replaced {
@@ -254,13 +272,20 @@ impl Node {
         Ok(ids)
     }
 
-    /// Withdraws the observations of a question before this node's latest one, and no other keys.
+    /// Withdraws the observations of a question before this node's latest one, and those that
+    /// another list of inputs could put in its place.
     pub(crate) async fn withdraw_expired(&self, id: ContentId) -> Result<(), EvalError> {
         if !self.is_in_fleet() {
             return Ok(());
         }
         self.issue_retractions(move |node| {
-            Ok(Vec::from_iter(node.cassette().sign_replacement(&node.inner.identity, id)?))
+            let (cassette, signer) = (node.cassette(), &node.inner.identity);
+            let new = latest_own(cassette, node.id(), id)?;
+            let replacement = new.map(|new| Replacement { new, old: Vec::new() });
+            let groups = replacement.iter().flat_map(Replacement::off_route);
+            let mut retractions = cassette.sign_cutoffs(signer, groups);
+            retractions.extend(cassette.sign_replacement(signer, id)?);
+            Ok(retractions)
         })
         .await
     }

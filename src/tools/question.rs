@@ -26,7 +26,7 @@ use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::node::MAX_TOOL_DEPTH;
-use crate::record::{Root, RootKind};
+use crate::record::{Root, RootKind, RouteStep};
 use crate::reply::Reply;
 use crate::request::{Class, Code, Request};
 
@@ -121,6 +121,17 @@ impl Question {
             self.dated_lists.push(Arc::new((earlier.request.clone(), list.clone())));
         }
         self
+    }
+
+    /// The steps to a result of this question at which the latest answer wins. The first question
+    /// needs none.
+    pub(super) fn route(&self) -> Vec<RouteStep> {
+        if self.id == self.first || self.request.class != Class::Observed {
+            return Vec::new();
+        }
+        let dated = &self.lists[self.lists.len() - self.dated_lists.len()..];
+        let steps = dated.iter().map(|(id, list)| RouteStep::through(*id, *list));
+        steps.chain([RouteStep::end_at(self.id)]).collect()
     }
 
     /// Notes the definitions of further nested tools.

@@ -163,6 +163,7 @@ impl Run {
     pub(super) async fn with_claim(
         mut self,
         mut claim: Claim,
+        replaces_expired: bool,
     ) -> Result<Option<Returned>, EvalError> {
         self.has_claim = true;
         let may_give_up = !self.must_finish();
@@ -186,16 +187,29 @@ impl Run {
                             let full_question = recording.ok().map(|(_, question)| question);
                             full_question.filter(|full| full.id != run.question.id)
                         }
-                        Err(_) => run.record_unclaimed(recording).await,
+                        Err(_) => {
+                            let recorded = run.record_unclaimed(recording).await;
+                            if let Some(full) = recorded.as_ref().filter(|_| replaces_expired) {
+                                Box::pin(run.withdraw_expired(full)).await;
+                            }
+                            recorded
+                        }
                     };
                     return Ok(Some((reply, recorded)));
                 }
             };
             match result {
                 Ok((reply, Ok((answer, full_question)))) => {
+                    if Box::pin(run.is_cut_off(&full_question)).await {
+                        claim.abandon("its result has been retracted").await;
+                        return Ok(Some((reply, Some(full_question))));
+                    }
                     // With a list of dependencies as the answer, the reply is recorded already.
                     let is_recorded =
                         claim.commit(answer).await.is_ok() || full_question.id != run.question.id;
+                    if is_recorded && replaces_expired {
+                        Box::pin(run.withdraw_expired(&full_question)).await;
+                    }
                     Ok(Some((reply, is_recorded.then_some(full_question))))
                 }
                 Ok((reply, Err(why))) => {
@@ -233,6 +247,12 @@ impl Run {
     ) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
             let (reply, recording) = run.evaluate(true).await?;
+            if let Ok((_, full)) = &recording
+                && Box::pin(run.is_cut_off(full)).await
+            {
+                run.withdraw_replaced(full.id).await;
+                return Ok(finish((reply, Some(full.clone()))).await);
+            }
             let recorded = run.record_unclaimed(recording).await;
             if let Some(full) = &recorded {
                 for id in BTreeSet::from([run.question.id, full.id]) {
@@ -242,6 +262,13 @@ impl Run {
             Ok(finish((reply, recorded)).await)
         })
         .await
+    }
+
+    async fn withdraw_expired(&self, recorded: &Question) {
+        for id in BTreeSet::from([self.question.id, recorded.id]) {
+            // If this fails, connected members still follow.
+            drop(self.host.call(calls::withdraw_expired(id)).await);
+        }
     }
 
     /// A failure is only a warning, since the caller must get a reply that may have cost money.

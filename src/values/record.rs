@@ -14,6 +14,7 @@
 //! new version byte.
 
 mod age;
+mod route;
 mod trace;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
+pub(crate) use self::route::RouteStep;
 #[cfg(feature = "node")]
 pub(crate) use self::trace::{NESTED, NESTED_TOOL, RESULT_ENCODING};
 pub use self::trace::{Root, RootKind, Trace};

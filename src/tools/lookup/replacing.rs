@@ -16,7 +16,7 @@ use crate::memo::dependency::Dependency;
 use crate::node::Selection;
 use crate::node::control::calls;
 use crate::node::forget::CallResults;
-use crate::record::{Root, RootKind, Trace};
+use crate::record::{Root, RootKind, RouteStep, Trace};
 use crate::reply::Reply;
 use crate::request::Class;
 use crate::tools::question::{MAX_CHAIN_LEN, Question};
@@ -75,7 +75,15 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         // A client that cannot commit the result of a refresh forgets with that policy.
         let plan = self.host.plan_if(false);
         let are_replaced = plan.records && !plan.reads_cache;
-        let results = CallResults { call: asked.first.id, inputs, are_replaced };
+        let mut route = last.route();
+        if route.is_empty() && has_retracted && self.is_paid() {
+            route.push(RouteStep::end_at(last.id));
+        }
+        if let Some(end) = route.last_mut().filter(|_| are_replaced) {
+            // That also covers a run under way which reads fewer inputs than its key has.
+            end.list = RouteStep::NOWHERE;
+        }
+        let results = CallResults { call: asked.first.id, inputs, are_replaced, route };
         match self.host.call_if_known(calls::forget_results(results)).await? {
             Some(others) => has_retracted |= !others.is_empty(),
             None => self.checked_identity()?.warn_once(OLDER_NODE),
@@ -117,7 +125,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     }
 
     /// Records the lists that lead to a refresh again. Otherwise a newer list, as from across
-    /// a partition, would lead past it to an older observation that has read other files.
+    /// a partition, would lead past it, and the next caller would pay again.
     async fn renew_lists(&self, recorded: &Question) -> Result<(), EvalError> {
         if recorded.dated_lists.is_empty() {
             return Ok(());
@@ -152,8 +160,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             && record.answer() == answer
             && !is_later(&self.host, &record, reply).await
         {
-            let results =
-                CallResults { call: asked.first.id, inputs: [inputs].into(), are_replaced: true };
+            let (call, inputs) = (asked.first.id, [inputs].into());
+            let results = CallResults { call, inputs, are_replaced: true, route: Vec::new() };
             self.host.call_if_known(calls::forget_results(results)).await?;
         }
         Ok(())

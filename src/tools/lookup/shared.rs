@@ -17,7 +17,6 @@ use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::Dependency;
 use crate::memo::{Claim, Lookup};
-use crate::node::control::calls;
 use crate::request::{AnswerFrom, Class, Terms};
 use crate::tools::Tool;
 use crate::tools::question::{Answered, MAX_CHAIN_LEN, Question};
@@ -81,13 +80,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             };
             match turn {
                 Turn::Ours(claim) => {
-                    if let Some((reply, recorded)) = run().with_claim(claim).await? {
-                        let has_age = self.is_paid() && self.host.age_limit().is_some();
-                        if is_unusable && has_age && recorded.is_some() {
-                            // If this fails, connected members still follow.
-                            let withdraw = self.host.call(calls::withdraw_expired(question.id));
-                            drop(Box::pin(withdraw).await);
-                        }
+                    let has_age = self.is_paid() && self.host.age_limit().is_some();
+                    let running = run().with_claim(claim, is_unusable && has_age);
+                    if let Some((reply, recorded)) = running.await? {
                         return Ok((reply, Origin::Computed, recorded));
                     }
                     in_vain += 1;

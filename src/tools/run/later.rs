@@ -1,4 +1,4 @@
-//! Keeps a run that nobody waits for, such as a refresh, from replacing one that has begun later.
+//! Keeps a run, such as a slow refresh, from replacing one that has begun later.
 
 use super::{Run, provenance};
 use crate::client::Host;
@@ -7,6 +7,7 @@ use crate::node::Selection;
 use crate::record::Record;
 use crate::reply::Reply;
 use crate::request::Class;
+use crate::tools::question::Question;
 
 impl Run {
     /// Whether the call has a later result that fits the `inputs` of this run.
@@ -31,6 +32,14 @@ impl Run {
             }
         }
         false
+    }
+
+    /// Whether the reply has been recorded behind a new list, and was retracted during its run.
+    /// That list would only displace the one that leads to a later answer.
+    pub(super) async fn is_cut_off(&self, recorded: &Question) -> bool {
+        self.class == Class::Observed
+            && recorded.id != self.question.id
+            && matches!(self.host.record_of(recorded.id).await, Ok(None))
     }
 }
 

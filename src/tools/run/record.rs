@@ -5,7 +5,7 @@ use crate::error::EvalError;
 use crate::evaluator::Evaluated;
 use crate::limits::MAX_RECORD;
 use crate::memo::dependency::{Dependency, Fingerprints};
-use crate::record::{LOCAL_EVALUATOR, Root, RootKind, Trace, Upstream};
+use crate::record::{LOCAL_EVALUATOR, Root, RootKind, RouteStep, Trace, Upstream};
 use crate::reply::Reply;
 use crate::tools::question::Question;
 
@@ -29,8 +29,6 @@ pub(in crate::tools) async fn record(
     if all_deps.contains_key(&Dependency::machine()) {
         reply.facts.evaluator = LOCAL_EVALUATOR.into();
     }
-    let (trace, upstream) = provenance(question, all_deps);
-    let mut evaluated = Evaluated { reply, trace: Some(trace), upstream };
     let mut steps = Vec::new();
     if new_deps.keys().any(|it| it.tool().is_some()) {
         // It is due to the settings of an inner tool. So it gets a later list, which callers with
@@ -52,6 +50,9 @@ pub(in crate::tools) async fn record(
         full_question = full_question.extended(step)?.after(&full_question, &list);
         lists.push((list, full_question.request.clone()));
     }
+    let (mut trace, upstream) = provenance(question, all_deps);
+    trace.roots.extend(full_question.route().into_iter().map(RouteStep::to_root));
+    let mut evaluated = Evaluated { reply, trace: Some(trace), upstream };
     let (local, kind, id) = (host.clone(), question.request.kind(), full_question.id);
     let keep = move || local.argument_copies().add(&kind, id, &local.redact(&arguments));
     drop(host.blocking(keep).await);

@@ -46,7 +46,7 @@ pub enum RootKind {
     Type,
     /// Not a dependency, but a label by which all results of one tool call can be found. The name
     /// is a prefix of the call's arguments. The fingerprint is the id of the call without any file
-    /// contents.
+    /// contents. Further roots of this kind say how a lookup reaches the result.
     Question,
     /// All that a command sees at a path: nothing, a file with its content and mode, a directory
     /// with its mode, or the target of a symlink.

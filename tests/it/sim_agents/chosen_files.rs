@@ -58,6 +58,13 @@ fn the_refresh_that_begins_and_ends_last_stays() {
 }
 
 #[test]
+fn a_slow_refresh_does_not_hide_a_later_one_that_reads_another_file() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        check(&fleet, [(0, 3, 4, "a"), (0, 6, 20, "b"), (1, 8, 9, "a")], 8).await;
+    });
+}
+
+#[test]
 fn forget_reaches_a_refresh_that_is_under_way() {
     sim::fleet(3).seeds(2).run(async |fleet| {
         fleet.spawn(0, move |host: Host| async move {
@@ -95,4 +102,45 @@ fn an_unrecorded_refresh_retracts_after_its_caller_has_left_and_its_file_has_cha
         });
         assert_eq!(session.join().await, 2);
     });
+}
+
+/// The other side of the partition has the newer list of inputs, and the older observation.
+#[test]
+fn healing_does_not_bring_back_what_is_older_than_a_forget_or_an_expiry() {
+    for expires in [false, true] {
+        sim::fleet(3).seeds(2).run(async |fleet| {
+            fleet.partition(&[0, 1], &[2]);
+            spawn(&fleet, (1, 20, 21, "a"), Policy::Normal).join().await;
+            spawn(&fleet, (2, 10, 11, "b"), Policy::Normal).join().await;
+            let replace = fleet.spawn(1, move |host: Host| async move {
+                let agent = agent(&host, (1, LATE, LATE, "a"));
+                if expires {
+                    agent.max_age(Duration::from_secs(1)).call(&()).await.unwrap();
+                } else {
+                    agent.forget(&()).await.unwrap();
+                }
+            });
+            replace.join().await;
+            check(&fleet, [], LATE).await;
+        });
+    }
+}
+
+/// Node 1 has another worktree. Its refresh makes its side's list the newer one.
+#[test]
+fn a_refresh_of_another_worktree_neither_retracts_an_answer_nor_brings_one_back() {
+    for is_replaced in [false, true] {
+        sim::fleet(3).seeds(2).run(async |fleet| {
+            std::fs::write(fleet.workspace(1).join("a"), "").unwrap();
+            fleet.partition(&[0, 1], &[2]);
+            spawn(&fleet, (0, 20, 21, "a"), Policy::Normal).join().await;
+            if is_replaced {
+                spawn(&fleet, (2, 10, 11, "b"), Policy::WriteOnly).join().await;
+            }
+            spawn(&fleet, (1, 5, 6, "a"), Policy::WriteOnly).join().await;
+            fleet.heal();
+            let answer = spawn(&fleet, (2, LATE, LATE, "a"), Policy::Normal).join().await;
+            assert_eq!(answer, if is_replaced { LATE } else { 20 });
+        });
+    }
 }
