@@ -23,7 +23,7 @@ use crate::request::Class;
 /// The records that a cutoff is about.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Group<'a> {
-    /// The results of the call with this first question that have this [`Trace::inputs_digest`].
+    /// The results of the call with this first question that have this among [`Trace::digests`].
     Forgotten(ContentId, Digest),
     /// The same results, after a later run for these inputs. Any member has a say over them.
     Replaced(ContentId, Digest),
@@ -42,8 +42,8 @@ impl Group<'_> {
     pub(crate) const ALL_INPUTS: Digest = Digest::from_bytes([0; 32]);
 
     /// What a result with this trace replaces.
-    pub(crate) fn replaced_by(trace: &Trace) -> Option<Self> {
-        Some(Self::Replaced(trace.call()?, trace.inputs_digest()?))
+    pub(crate) fn replaced_by(trace: &Trace) -> impl Iterator<Item = Self> {
+        trace.digests().filter_map(|inputs| Some(Self::Replaced(trace.call()?, inputs)))
     }
 
     /// What an observation may replace without knowing of it.
@@ -163,7 +163,8 @@ impl Cassette {
         };
         let mut groups = Vec::new();
         if let Some(call) = trace.call().filter(|call| has_any(prefix_of(*call)))
-            && let Some(inputs) = trace.inputs_digest()
+            && let digests = Vec::from_iter(trace.digests())
+            && !digests.is_empty()
         {
             let all_times = [0, u64::MAX].map(|at| Group::UnderWay(call, at).id());
             groups.extend(set.between(all_times).map(|it| Group::UnderWay(call, it.until)));
@@ -173,7 +174,7 @@ impl Cassette {
                 let steps = signed.map(|it| RouteStep::from_bytes(it.id.as_bytes()));
                 groups.extend(steps.filter(|it| *it != own).map(|it| Group::OffRoute(call, it)));
             }
-            for inputs in [inputs, Group::ALL_INPUTS] {
+            for inputs in digests.into_iter().chain([Group::ALL_INPUTS]) {
                 groups.extend([Group::Forgotten(call, inputs), Group::Replaced(call, inputs)]);
             }
         }

@@ -13,6 +13,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
 
 use crate::id::{ContentId, Digest};
 use crate::ledger::{LedgerReader, ReadError, Recovery};
@@ -163,6 +164,9 @@ impl Cassette {
         // A run that was cut off must not come after the answer that has replaced it.
         let is_cut_off = earliest < now && earliest != facts.made_at(now);
         metadata.observed_at = if is_cut_off {
+            // Its start must not move, since a refresh retracts what came before that.
+            let backdating = Duration::from_micros(facts.made_at(now).saturating_sub(earliest));
+            facts.duration = facts.duration.saturating_sub(backdating);
             earliest
         } else {
             self.observed_at(metadata.request, &metadata.class, earliest)

@@ -198,19 +198,24 @@ impl Cassette {
         Ok(Some(Retraction::sign(signer, (id, answer), until, of_anybody)))
     }
 
-    /// Signs the retraction of all observations before this node's latest one, if it is a member.
+    /// Signs the retraction of all observations before this node's latest one, unless it is in a
+    /// fleet without being a member.
     pub(crate) fn sign_replacement(
         &self,
         signer: &dyn Signer,
         id: ContentId,
     ) -> Result<Option<Retraction>, CassetteError> {
         let me = signer.node();
-        if !self.trust().is_some_and(|trust| trust.members.is_member(me)) {
+        if self.trust().is_some_and(|trust| !trust.members.is_member(me)) {
             return Ok(None);
         }
         let mut records = self.records_of(id)?;
         records.retain(|it| it.producer == me && it.class == Class::Observed && !it.stays_local());
-        let until = records.iter().map(|it| it.observed_at.saturating_sub(1)).max();
+        // What has overtaken a run must stay.
+        let replaces_at =
+            |it: &Record| if self.is_cut_off(it) { it.began_at() } else { it.observed_at };
+        let latest = records.iter().max_by_key(|it| it.observed_at);
+        let until = latest.map(|it| replaces_at(it).saturating_sub(1));
         Ok(until.map(|until| Retraction::sign(signer, (id, Retraction::NO_ANSWER), until, false)))
     }
 

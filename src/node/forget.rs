@@ -56,11 +56,21 @@ pub(crate) struct CallResults {
     pub(crate) are_replaced: bool,
     /// Where a lookup leads for these inputs. The results off this route are included.
     pub(crate) route: Vec<RouteStep>,
+    /// Limits them to the runs that had begun by this time, in microseconds since 1970.
+    pub(crate) until: Option<u64>,
 }
 
 impl CallResults {
     /// Among [`Self::inputs`], this stands for any.
     pub(crate) const ALL_INPUTS: Digest = Group::ALL_INPUTS;
+
+    pub(crate) fn forgotten(call: ContentId, inputs: BTreeSet<Digest>) -> Self {
+        Self { call, inputs, are_replaced: false, route: Vec::new(), until: None }
+    }
+
+    pub(crate) fn replaced(call: ContentId, inputs: BTreeSet<Digest>) -> Self {
+        Self { are_replaced: true, ..Self::forgotten(call, inputs) }
+    }
 }
 
 /// An answer: the id of its question, and its own digest.
@@ -172,12 +182,10 @@ impl Replacement {
 
     /// What to cut off. A tool that is not deterministic may have read other inputs before.
     fn groups(&self) -> impl Iterator<Item = (Group<'_>, u64)> {
-        let traces = self.old.iter().chain([&self.new]).filter_map(|it| it.trace.as_ref());
-        let until = self.until();
-        traces
-            .filter_map(Group::replaced_by)
-            .map(move |group| (group, until))
-            .chain(self.off_route())
+        // Only what an old one has read. Its key may be that of another worktree's later result.
+        let old = self.old.iter().filter_map(|it| Group::replaced_by(it.trace.as_ref()?).next());
+        let new = self.new.trace.iter().flat_map(Group::replaced_by);
+        old.chain(new).map(|group| (group, self.until())).chain(self.off_route())
     }
 
     fn off_route(&self) -> impl Iterator<Item = (Group<'_>, u64)> {
@@ -226,14 +234,14 @@ impl Node {
     /// Returns the questions of those that this node holds.
     pub(crate) async fn forget_results(
         &self,
-        CallResults { call, inputs, are_replaced, route }: CallResults,
+        CallResults { call, inputs, are_replaced, route, until }: CallResults,
     ) -> Result<Vec<ContentId>, EvalError> {
         let (cassette, wanted) = (self.cassette().clone(), inputs.clone());
         let find = move || {
             let mut held = tool_results(&cassette, call).map_err(ledger_error)?;
             held.retain(|record| {
-                let inputs = record.trace.as_ref().and_then(Trace::inputs_digest);
-                inputs.is_some_and(|it| wanted.contains(&it))
+                record.trace.iter().flat_map(Trace::digests).any(|it| wanted.contains(&it))
+                    && until.is_none()
             });
             let is_valid = |it: &&Record| {
                 !cassette.is_retracted(it.request, it.answer()) && !cassette.is_withdrawn(it)
@@ -246,10 +254,14 @@ impl Node {
         // The cutoffs are needed without a fleet too, for the runs that are under way.
         // What its own observations have replaced must not come back, whoever has made it.
         held.retain(|it| are_replaced || (it.producer == self.id() && it.class == Class::Observed));
-        let replaced =
-            |it: &Record| Some((Group::replaced_by(it.trace.as_ref()?)?, it.observed_at));
-        let mut groups: Vec<_> = held.iter().filter_map(replaced).collect();
-        let now = self.unix_micros();
+        let mut groups = Vec::new();
+        for record in &held {
+            // Its key may be that of another worktree.
+            let digests = record.trace.iter().flat_map(Trace::digests);
+            let current = digests.filter(|it| inputs.contains(it));
+            groups.extend(current.map(|it| (Group::Replaced(call, it), record.observed_at)));
+        }
+        let now = until.unwrap_or_else(|| self.unix_micros());
         // The lists that lead to a result may expire before it does, and come back later.
         if self.fleet_uses_bucket() {
             groups.push((Group::Forgotten(call, Group::ALL_INPUTS), now));
@@ -275,9 +287,7 @@ impl Node {
     /// Withdraws the observations of a question before this node's latest one, and those that
     /// another list of inputs could put in its place.
     pub(crate) async fn withdraw_expired(&self, id: ContentId) -> Result<(), EvalError> {
-        if !self.is_in_fleet() {
-            return Ok(());
-        }
+        // Also without a fleet, or they would be used again once the latest is retracted.
         self.issue_retractions(move |node| {
             let (cassette, signer) = (node.cassette(), &node.inner.identity);
             let new = latest_own(cassette, node.id(), id)?;

@@ -19,7 +19,7 @@ use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::memo::dependency::{Dependency, NESTED_TOOL};
 use crate::node::{ArgumentCopies, Selection};
-use crate::record::{Record, Root, RootKind, RouteStep};
+use crate::record::{Record, Root, RootKind};
 use crate::request::Name;
 
 /// How long a miss waits for the index of records, which a node builds when it is first needed.
@@ -229,5 +229,5 @@ fn compare_in(record: &Record, workspace: &Workspace) -> Vec<Compared> {
             is_same: (!is_uncheckable).then(is_same),
         }
     };
-    roots.filter(|root| RouteStep::of(root).is_none()).map(compared).collect()
+    roots.filter(|root| !root.is_of_route()).map(compared).collect()
 }

@@ -100,6 +100,8 @@ pub(super) struct Run {
     preview: String,
     /// The question and digest of an answer that is retracted once there is a new one.
     replaced: Option<(ContentId, Digest)>,
+    /// Whether the question has an observation that is too old.
+    replaces_expired: bool,
     /// The caller's stream, if it has one.
     watcher: Option<watch::Sender<Source>>,
     /// Whether other callers wait for this run.
@@ -153,9 +155,17 @@ impl Run {
             arguments: arguments.bytes.clone(),
             preview: arguments.preview(),
             replaced,
+            replaces_expired: false,
             watcher: tool.watcher.clone(),
             has_claim: false,
         }
+    }
+
+    /// Says whether the question has an answer that this caller cannot use.
+    pub(super) fn after_unusable(mut self, is_unusable: bool) -> Self {
+        let may_expire = self.class == Class::Observed && self.host.age_limit().is_some();
+        self.replaces_expired = is_unusable && may_expire;
+        self
     }
 
     /// Runs the tool for all callers who wait for the claim. Returns `None` if the claim ended
@@ -163,7 +173,6 @@ impl Run {
     pub(super) async fn with_claim(
         mut self,
         mut claim: Claim,
-        replaces_expired: bool,
     ) -> Result<Option<Returned>, EvalError> {
         self.has_claim = true;
         let may_give_up = !self.must_finish();
@@ -187,27 +196,21 @@ impl Run {
                             let full_question = recording.ok().map(|(_, question)| question);
                             full_question.filter(|full| full.id != run.question.id)
                         }
-                        Err(_) => {
-                            let recorded = run.record_unclaimed(recording).await;
-                            if let Some(full) = recorded.as_ref().filter(|_| replaces_expired) {
-                                Box::pin(run.withdraw_expired(full)).await;
-                            }
-                            recorded
-                        }
+                        Err(_) => run.record_unclaimed(recording).await,
                     };
                     return Ok(Some((reply, recorded)));
                 }
             };
             match result {
                 Ok((reply, Ok((answer, full_question)))) => {
-                    if Box::pin(run.is_cut_off(&full_question)).await {
+                    if !run.replaces_expired && Box::pin(run.is_cut_off(&full_question)).await {
                         claim.abandon("its result has been retracted").await;
                         return Ok(Some((reply, Some(full_question))));
                     }
                     // With a list of dependencies as the answer, the reply is recorded already.
                     let is_recorded =
                         claim.commit(answer).await.is_ok() || full_question.id != run.question.id;
-                    if is_recorded && replaces_expired {
+                    if is_recorded && run.replaces_expired {
                         Box::pin(run.withdraw_expired(&full_question)).await;
                     }
                     Ok(Some((reply, is_recorded.then_some(full_question))))
@@ -373,7 +376,9 @@ impl Run {
         {
             new.retain(|input, _| !last.fingerprints.contains_key(input));
             let (answer, full) = record(&self.host, &last, preview, new, all, reply).await?;
-            self.host.record_evaluated(last.request, answer).await?;
+            if full.id == last.id || !Box::pin(self.is_cut_off(&full)).await {
+                self.host.record_evaluated(last.request, answer).await?;
+            }
             return Ok((list.into(), full));
         }
         record(&self.host, &self.question, preview, new, all, reply).await
@@ -412,6 +417,10 @@ impl Run {
             tracked.all.insert(nested, fingerprint);
         }
         Ok(())
+    }
+
+    pub(super) fn question(&self) -> &Question {
+        &self.question
     }
 
     fn name(&self) -> &str {
@@ -537,6 +546,9 @@ impl Run {
         let request = &self.question.request;
         if request.class.is_memoised() || Dependency::decode_list(&answer.reply).is_none() {
             self.host.record_evaluated(request.clone(), answer).await.ok()?;
+        }
+        if self.replaces_expired {
+            Box::pin(self.withdraw_expired(&full_question)).await;
         }
         Some(full_question)
     }

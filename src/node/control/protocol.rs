@@ -140,7 +140,7 @@ pub(crate) enum Call {
     DeviceClass(Place, Option<Accept>),
     /// Retracts results of a tool's call.
     ForgetResults(CallResults),
-    /// As `WithdrawReplaced`, but only the earlier observations of that very question.
+    /// As `WithdrawReplaced`, but leaves the results of the call under other inputs.
     WithdrawExpired(ContentId),
     /// See [`BucketCall`].
     Bucket(BucketCall),

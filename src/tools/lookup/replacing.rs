@@ -34,8 +34,13 @@ impl Tool<(), (), ()> {
     ) -> BoxFuture<'static, Result<Returned, EvalError>> {
         // A run that outlives its caller must not keep the tool defined.
         (self.variant, self.derived) = (None, None);
+        let start = run.question().clone();
         let finish = move |(reply, recorded): Returned| async move {
-            if let Err(error) = self.forget_replaced(&asked, &reply, recorded.as_ref(), old).await {
+            let forgotten = match &recorded {
+                Some(recorded) => self.forget_replaced(&asked, &reply, recorded, old).await,
+                None => self.forget_after_unrecorded(&asked, &reply, &start, old).await,
+            };
+            if let Err(error) = forgotten {
                 // The caller must get a reply that may have cost money.
                 warn_of_older_answer(&asked.first, &error);
             }
@@ -79,11 +84,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         if route.is_empty() && has_retracted && self.is_paid() {
             route.push(RouteStep::end_at(last.id));
         }
-        if let Some(end) = route.last_mut().filter(|_| are_replaced) {
-            // That also covers a run under way which reads fewer inputs than its key has.
-            end.list = RouteStep::NOWHERE;
-        }
-        let results = CallResults { call: asked.first.id, inputs, are_replaced, route };
+        let results =
+            CallResults { call: asked.first.id, inputs, are_replaced, route, until: None };
         match self.host.call_if_known(calls::forget_results(results)).await? {
             Some(others) => has_retracted |= !others.is_empty(),
             None => self.checked_identity()?.warn_once(OLDER_NODE),
@@ -156,35 +158,57 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         reply: &Reply,
     ) -> Result<(), EvalError> {
         let Some(record) = self.host.record_of(id).await? else { return Ok(()) };
-        if let Some(inputs) = record.trace.as_ref().and_then(Trace::inputs_digest)
+        let inputs: BTreeSet<_> = record.trace.iter().flat_map(Trace::digests).collect();
+        if !inputs.is_empty()
             && record.answer() == answer
             && !is_later(&self.host, &record, reply).await
         {
-            let (call, inputs) = (asked.first.id, [inputs].into());
-            let results = CallResults { call, inputs, are_replaced: true, route: Vec::new() };
+            let results = CallResults::replaced(asked.first.id, inputs);
             self.host.call_if_known(calls::forget_results(results)).await?;
         }
         Ok(())
     }
 
+    /// Retracts the results from before a run, for the inputs with which it began. That is needed
+    /// if they have changed since, or if a later result has kept the others from being forgotten.
+    async fn forget_earlier(&self, start: &Question, began_at: u64) -> Result<(), EvalError> {
+        let inputs = self.current_inputs(start).await?.into_iter().collect();
+        let results = CallResults::replaced(start.first, inputs);
+        let results = CallResults { route: start.route(), until: Some(began_at), ..results };
+        self.host.call_if_known(calls::forget_results(results)).await?;
+        Ok(())
+    }
+
+    /// As [`Self::forget_replaced`], for a reply that has no record. Its run began at `start`.
+    async fn forget_after_unrecorded(
+        &self,
+        asked: &Asked,
+        reply: &Reply,
+        start: &Question,
+        old: Option<(ContentId, Digest)>,
+    ) -> Result<(), EvalError> {
+        if !reply.status.is_ok() {
+            return Ok(());
+        }
+        let began_at = reply.facts.began_at(self.host.now());
+        if let Some(old) = old {
+            self.forget_unless_later(asked, old, reply).await?;
+        }
+        if !self.has_later_reply(asked, reply).await? {
+            self.forget_results(asked).await?;
+        }
+        self.forget_earlier(start, began_at).await
+    }
+
     /// Retracts what a lookup would still find in place of the `reply` of a refresh. `recorded` is
-    /// the reply's question, if it has been recorded. `old` was found before the run.
+    /// the reply's question. `old` was found before the run.
     async fn forget_replaced(
         &self,
         asked: &Asked,
         reply: &Reply,
-        recorded: Option<&Question>,
+        recorded: &Question,
         old: Option<(ContentId, Digest)>,
     ) -> Result<(), EvalError> {
-        let Some(recorded) = recorded else {
-            if let Some(old) = old.filter(|_| reply.status.is_ok()) {
-                self.forget_unless_later(asked, old, reply).await?;
-            }
-            if reply.status.is_ok() && !self.has_later_reply(asked, reply).await? {
-                self.forget_results(asked).await?;
-            }
-            return Ok(());
-        };
         if recorded.request.class == Class::Observed {
             self.renew_lists(recorded).await?;
             // The old one stays if a cutoff from a clock that is ahead has covered the refresh. Any

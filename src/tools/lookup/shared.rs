@@ -77,12 +77,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let run = || {
                 asked.missed.get_or_init(|| asked.reason(&question, is_unusable));
                 Run::new(self, question.clone(), &asked.arguments, replaced)
+                    .after_unusable(is_unusable)
             };
             match turn {
                 Turn::Ours(claim) => {
-                    let has_age = self.is_paid() && self.host.age_limit().is_some();
-                    let running = run().with_claim(claim, is_unusable && has_age);
-                    if let Some((reply, recorded)) = running.await? {
+                    if let Some((reply, recorded)) = run().with_claim(claim).await? {
                         return Ok((reply, Origin::Computed, recorded));
                     }
                     in_vain += 1;

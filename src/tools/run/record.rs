@@ -50,7 +50,12 @@ pub(in crate::tools) async fn record(
         full_question = full_question.extended(step)?.after(&full_question, &list);
         lists.push((list, full_question.request.clone()));
     }
+    let key = full_question.fingerprints.as_ref();
+    let has_unread_inputs = key.keys().any(|input| !all_deps.contains_key(input));
     let (mut trace, upstream) = provenance(question, all_deps);
+    if has_unread_inputs {
+        trace.note_key(&provenance(question, key.clone()).0);
+    }
     trace.roots.extend(full_question.route().into_iter().map(RouteStep::to_root));
     let mut evaluated = Evaluated { reply, trace: Some(trace), upstream };
     let (local, kind, id) = (host.clone(), question.request.kind(), full_question.id);

@@ -13,6 +13,8 @@ use crate::id::{ContentId, Digest};
 
 /// The name of the roots that hold steps. Their kind makes all releases ignore them as inputs.
 const ROOT_NAME: &str = "=step";
+/// The same for the root with the digest of the key's inputs.
+const KEY_NAME: &str = "=key";
 
 /// A question of a route and its answer, each by its fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,8 +26,6 @@ pub(crate) struct RouteStep {
 impl RouteStep {
     /// In place of a list: the answer is the result.
     const END: u64 = 0;
-    /// A list that no route has.
-    pub(crate) const NOWHERE: u64 = u64::MAX;
 
     pub(crate) fn through(question: ContentId, list: Digest) -> Self {
         Self { question: question.fingerprint(), list: list.fingerprint() }
@@ -63,7 +63,29 @@ impl RouteStep {
     }
 }
 
+impl Root {
+    /// Whether this root of a tool is about the lookup, and not about the run.
+    pub(crate) fn is_of_route(&self) -> bool {
+        self.kind == RootKind::Question && [ROOT_NAME, KEY_NAME].contains(&self.name.as_str())
+    }
+}
+
 impl Trace {
+    /// Notes the inputs in the result's key, which also has those that only earlier runs have read.
+    pub(crate) fn note_key(&mut self, key: &Self) {
+        let name = KEY_NAME.to_owned();
+        let root = |fingerprint| Root { kind: RootKind::Question, name, fingerprint };
+        self.roots.extend(key.inputs_digest().map(root));
+    }
+
+    /// The digest of what the run has read, and that of its key's inputs if there are more. A node
+    /// that does not hold the result can only know the latter.
+    pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
+        let labels = self.roots.iter().filter(|it| it.kind == RootKind::Question).skip(1);
+        let of_key = labels.filter(|it| it.name == KEY_NAME).map(|it| it.fingerprint);
+        self.inputs_digest().into_iter().chain(of_key)
+    }
+
     /// The steps at which the latest answer wins. Version 0.1.0 has not recorded them.
     pub(crate) fn route(&self) -> impl Iterator<Item = RouteStep> {
         // Most results answer the call's first question, and are spared a root for that.

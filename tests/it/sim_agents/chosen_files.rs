@@ -144,3 +144,60 @@ fn a_refresh_of_another_worktree_neither_retracts_an_answer_nor_brings_one_back(
         });
     }
 }
+
+/// Gives the call a key with both `a` and `b`.
+async fn read_both(fleet: &Fleet) {
+    check(fleet, [(0, 3, 4, "a"), (0, 6, 7, "b")], 6).await;
+}
+
+#[test]
+fn of_two_refreshes_with_one_key_the_later_one_stays_whatever_they_read() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        read_both(&fleet).await;
+        check(&fleet, [(1, 3, 40, "a"), (2, 20, 21, "b")], 20).await;
+    });
+}
+
+#[test]
+fn forget_reaches_an_absent_answer_that_has_read_less_than_its_key() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        read_both(&fleet).await;
+        fleet.partition(&[0, 1], &[2]);
+        spawn(&fleet, (2, 20, 21, "a"), Policy::WriteOnly).join().await;
+        let forget = |host: Host| async move { agent(&host, (0, 0, 0, "a")).forget(&()).await };
+        fleet.spawn(0, forget).join().await.unwrap();
+        check(&fleet, [], LATE).await;
+    });
+}
+
+#[tokio::test]
+async fn without_a_fleet_an_expired_answer_does_not_outlive_its_successor() {
+    let node = evalmesh::Node::builder().start().unwrap();
+    let host = Host::from(node.clone());
+    for (start, file) in [(1, "a"), (2, "b"), (3, "a")] {
+        node.advance_clock(Duration::from_secs(20));
+        let young = agent(&host, (0, start, start, file)).max_age(Duration::from_secs(10));
+        assert_eq!(young.call(&()).await.unwrap().value, start);
+    }
+    node.forget(evalmesh::tools::Forget::Read("a".to_owned())).await.unwrap();
+    assert_eq!(agent(&host, (0, 4, 4, "a")).call(&()).await.unwrap().value, 4);
+}
+
+#[test]
+fn a_slow_refresh_does_not_hide_a_later_one_whose_list_its_node_holds() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        spawn(&fleet, (0, 12, 12, "a"), Policy::Normal);
+        check(&fleet, [(0, 3, 4, "a"), (0, 6, 20, "b"), (1, 8, 9, "c")], 8).await;
+    });
+}
+
+#[test]
+fn a_refresh_that_is_retracted_during_its_run_replaces_only_what_came_before_it() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        fleet.spawn(0, |host: Host| async move {
+            sleep(Duration::from_secs(35)).await;
+            host.forget(evalmesh::tools::Forget::Read("b".to_owned())).await.unwrap();
+        });
+        check(&fleet, [(0, 20, 21, "a"), (0, 30, 60, "b"), (0, 40, 70, "a")], 40).await;
+    });
+}

@@ -94,8 +94,7 @@ impl Cache<'_> {
         inputs: BTreeSet<Digest>,
     ) -> Result<Vec<ContentId>, EvalError> {
         if self.host.scope_of_questions().is_none() {
-            let results = CallResults { call, inputs, are_replaced: false, route: Vec::new() };
-            let forget = calls::forget_results(results);
+            let forget = calls::forget_results(CallResults::forgotten(call, inputs));
             return Ok(self.host.call_if_known(forget).await?.unwrap_or_default());
         }
         // A cutoff knows no scope, and all answers of `--local` are here.
