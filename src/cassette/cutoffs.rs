@@ -77,7 +77,16 @@ impl Group<'_> {
             Self::Path(path) => (PATHS, postcard::to_stdvec(&("path", path))),
         };
         let hash = Digest::of(&encoded.expect("plain values encode into memory"));
-        with_prefix(prefix, *hash.as_bytes())
+        let mut id = *hash.as_bytes();
+        if matches!(self, Self::Forgotten(..)) {
+            id[16..][..FORGOTTEN.len()].copy_from_slice(FORGOTTEN);
+        }
+        with_prefix(prefix, id)
+    }
+
+    /// Whether this is the id of a path or of forgotten results.
+    pub(super) fn is_of_forget(id: ContentId) -> bool {
+        id.as_bytes().starts_with(&PATHS) || id.as_bytes()[16..].starts_with(FORGOTTEN)
     }
 }
 
@@ -163,7 +172,7 @@ impl Cassette {
         };
         let mut groups = Vec::new();
         if let Some(call) = trace.call().filter(|call| has_any(prefix_of(*call)))
-            && let digests = Vec::from_iter(trace.digests())
+            && let digests = trace.digests().collect::<Vec<_>>()
             && !digests.is_empty()
         {
             let all_times = [0, u64::MAX].map(|at| Group::UnderWay(call, at).id());
@@ -204,3 +213,5 @@ fn with_prefix(prefix: [u8; 16], mut id: [u8; 32]) -> ContentId {
 
 /// How the ids of the groups of paths begin.
 const PATHS: [u8; 16] = *b"evalmesh paths 1";
+/// What follows the prefix of the call in the ids of forgotten results.
+const FORGOTTEN: &[u8] = b"gone";

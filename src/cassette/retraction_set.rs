@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::cutoffs::Group;
 use crate::id::{ContentId, NodeId};
 use crate::message::{Finding, LabelHash, Refutation, Retraction, RetractionSummary, Subject};
 use crate::request::Label;
@@ -19,6 +20,8 @@ const MAX_POSTDATED: usize = 1024;
 enum Budget {
     /// One signer's retractions of answers.
     Answers(NodeId),
+    /// Those of paths and of calls.
+    Forgotten(NodeId),
     /// Those of its refreshes, of which there may be many more.
     Refreshes(NodeId),
     /// The refutations under one label, or under none. Each CI job is a new signer, but only
@@ -139,6 +142,7 @@ impl RetractionSet {
 fn budget(retraction: &Retraction) -> Budget {
     match Refutation::of(retraction) {
         Some(refutation) => Budget::Refutations(refutation.label),
+        None if Group::is_of_forget(retraction.id) => Budget::Forgotten(retraction.by),
         None if retraction.answer == Retraction::NO_ANSWER => Budget::Refreshes(retraction.by),
         None => Budget::Answers(retraction.by),
     }
@@ -188,14 +192,19 @@ mod tests {
     }
 
     #[test]
-    fn refreshes_do_not_displace_the_retraction_of_an_answer() {
+    fn refreshes_do_not_displace_the_retraction_of_an_answer_a_path_or_a_call() {
         let forgotten = Retraction { answer: Digest::of(b"wrong"), ..retraction(1, 0, 0) };
         let mut set = RetractionSet::default();
         set.insert(forgotten);
+        let groups = [Group::Path("a"), Group::Forgotten(forgotten.id, Group::ALL_INPUTS)];
+        for group in groups {
+            set.insert(Retraction { id: group.id(), ..retraction(1, 0, 0) });
+        }
         for n in 1..=MAX_PER_BUDGET as u64 + 1 {
             set.insert(Retraction { answer: Retraction::NO_ANSWER, ..retraction(1, n, n) });
         }
         assert_eq!(set.of_question(forgotten.id).count(), 1);
+        assert_eq!(groups.map(|it| set.of_question(it.id()).count()), [1, 1]);
     }
 
     #[test]

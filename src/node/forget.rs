@@ -236,6 +236,7 @@ impl Node {
         &self,
         CallResults { call, inputs, are_replaced, route, until }: CallResults,
     ) -> Result<Vec<ContentId>, EvalError> {
+        self.inner.unwritten.until_written().await;
         let (cassette, wanted) = (self.cassette().clone(), inputs.clone());
         let find = move || {
             let mut held = tool_results(&cassette, call).map_err(ledger_error)?;
@@ -303,6 +304,7 @@ impl Node {
     /// Withdraws all observations of these questions so far, for those who accept this node. They
     /// belong together, so the dates of the ones that it holds stand for those of the others.
     pub(super) async fn replace(&self, ids: Vec<ContentId>) -> Result<(), EvalError> {
+        self.inner.unwritten.until_written().await;
         let (cassette, wanted) = (self.cassette().clone(), ids.clone());
         let find = move || {
             let mut held = Vec::new();
@@ -396,6 +398,7 @@ impl Node {
         what: Forget,
         may_sign: bool,
     ) -> Result<Vec<ContentId>, EvalError> {
+        self.inner.unwritten.until_written().await;
         let (cassette, copies) = (self.cassette().clone(), self.argument_copies());
         let find = move || {
             // The result of a tool with side effects is never found, but has a copy too.

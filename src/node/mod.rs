@@ -55,6 +55,7 @@ mod task;
 mod tests;
 mod tool_calls;
 pub(crate) mod trust;
+mod unwritten;
 #[cfg(feature = "wasm")]
 pub(crate) mod wasm_in_client;
 
@@ -169,6 +170,7 @@ struct Inner {
     bucket: Option<Arc<bucket::State>>,
     /// The thread that writes answers to disk.
     recorder: RecorderHandle,
+    unwritten: unwritten::Unwritten,
     /// The engines that compute answers, such as the wasm runtime.
     evaluators: Arc<Evaluators>,
     /// Which evaluations wait for requests that their own programs made; detects cycles.

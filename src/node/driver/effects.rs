@@ -433,9 +433,13 @@ impl Effects for NodeEffects {
         let (recorder, len) = (self.recorder(), reply.payload_bytes() as u64);
         let events = self.node.inner.events.clone();
         let id = reply.record().request;
+        let writing = self.node.inner.unwritten.begin();
         // If the loop's queue is full, a keeper fetches the answer again, and hears of it then.
-        let report =
-            move || drop(events.try_send(Event::Extended(ExtendedInput::FetchedNotStored(id))));
+        let report = move || {
+            // After a success, it is dropped with this closure.
+            drop(writing);
+            drop(events.try_send(Event::Extended(ExtendedInput::FetchedNotStored(id))));
+        };
         self.write_or_drop(len, move || recorder.adopt_or_else(reply, announce, report));
     }
 

@@ -201,3 +201,16 @@ fn a_refresh_that_is_retracted_during_its_run_replaces_only_what_came_before_it(
         check(&fleet, [(0, 20, 21, "a"), (0, 30, 60, "b"), (0, 40, 70, "a")], 40).await;
     });
 }
+
+#[test]
+fn an_answer_is_forgotten_by_its_id_as_soon_as_it_has_come_from_a_peer() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        spawn(&fleet, (1, 3, 4, "a"), Policy::Normal).join().await;
+        let forget = fleet.spawn(0, |host: Host| async move {
+            let id = agent(&host, (0, 0, 0, "a")).call(&()).await.unwrap().id.unwrap();
+            assert_eq!(host.forget(evalmesh::tools::Forget::Answer(id)).await.unwrap(), [id]);
+        });
+        forget.join().await;
+        check(&fleet, [], LATE).await;
+    });
+}
