@@ -293,7 +293,10 @@ impl Node {
             let (cassette, signer) = (node.cassette(), &node.inner.identity);
             let new = latest_own(cassette, node.id(), id)?;
             let replacement = new.map(|new| Replacement { new, old: Vec::new() });
+            // The question of a local one must not be named, so it needs the cutoffs of a refresh.
+            let local = replacement.iter().filter(|it| it.new.stays_local());
             let groups = replacement.iter().flat_map(Replacement::off_route);
+            let groups = groups.chain(local.flat_map(Replacement::groups));
             let mut retractions = cassette.sign_cutoffs(signer, groups);
             retractions.extend(cassette.sign_replacement(signer, id)?);
             Ok(retractions)

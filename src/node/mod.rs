@@ -170,7 +170,7 @@ struct Inner {
     bucket: Option<Arc<bucket::State>>,
     /// The thread that writes answers to disk.
     recorder: RecorderHandle,
-    unwritten: unwritten::Unwritten,
+    unwritten: Arc<unwritten::Unwritten>,
     /// The engines that compute answers, such as the wasm runtime.
     evaluators: Arc<Evaluators>,
     /// Which evaluations wait for requests that their own programs made; detects cycles.

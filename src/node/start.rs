@@ -203,7 +203,7 @@ impl NodeBuilder {
             clock_offset_micros: AtomicU64::new(0),
             copying_lists: Arc::new(tokio::sync::Semaphore::new(super::failure_lists::MAX_COPYING)),
             next_caller_id: AtomicU64::new(1),
-            unwritten: super::unwritten::Unwritten::default(),
+            unwritten: Arc::default(),
             ram_hits: AtomicU64::new(0),
             disk_hits: AtomicU64::new(0),
             #[cfg(feature = "wasm")]

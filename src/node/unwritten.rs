@@ -2,11 +2,16 @@
 //! waits for them, since it selects among what is written.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 #[derive(Default)]
-pub(super) struct Unwritten(watch::Sender<Writes>);
+pub(super) struct Unwritten {
+    writes: Mutex<Writes>,
+    /// A `watch` would wake its receivers in a random order, which a simulation cannot repeat.
+    ended: Notify,
+}
 
 #[derive(Default)]
 struct Writes {
@@ -16,31 +21,40 @@ struct Writes {
 
 /// Dropped when the write has ended, or was given up.
 pub(super) struct Writing {
-    writes: watch::Sender<Writes>,
+    all: Arc<Unwritten>,
     number: u64,
 }
 
 impl Unwritten {
-    pub(super) fn begin(&self) -> Writing {
-        let mut number = 0;
-        self.0.send_modify(|writes| {
-            number = writes.begun;
-            writes.begun += 1;
-            writes.open.insert(number);
-        });
-        Writing { writes: self.0.clone(), number }
+    fn writes(&self) -> MutexGuard<'_, Writes> {
+        self.writes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn begin(self: &Arc<Self>) -> Writing {
+        let mut writes = self.writes();
+        let number = writes.begun;
+        writes.begun += 1;
+        writes.open.insert(number);
+        Writing { all: Arc::clone(self), number }
     }
 
     /// Waits only for the writes so far, since a busy node always has some.
     pub(super) async fn until_written(&self) {
-        let (mut writes, begun) = (self.0.subscribe(), self.0.borrow().begun);
-        drop(writes.wait_for(|it| it.open.range(..begun).next().is_none()).await);
+        let begun = self.writes().begun;
+        loop {
+            let ended = self.ended.notified();
+            if self.writes().open.range(..begun).next().is_none() {
+                return;
+            }
+            ended.await;
+        }
     }
 }
 
 impl Drop for Writing {
     fn drop(&mut self) {
-        self.writes.send_if_modified(|writes| writes.open.remove(&self.number));
+        self.all.writes().open.remove(&self.number);
+        self.all.ended.notify_waiters();
     }
 }
 
@@ -52,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_later_write_holds_nobody_up() {
-        let unwritten = Unwritten::default();
+        let unwritten = Arc::<Unwritten>::default();
         let earlier = unwritten.begin();
         let mut waiting = Box::pin(unwritten.until_written());
         assert!(waiting.as_mut().now_or_never().is_none());
