@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use super::provenance::path_of;
 use super::reader::Cassette;
+use super::retraction_set::{FORGOTTEN, PATHS};
 use crate::id::{ContentId, Digest};
 use crate::identity::Signer;
 use crate::message::Retraction;
@@ -82,11 +83,6 @@ impl Group<'_> {
             id[16..][..FORGOTTEN.len()].copy_from_slice(FORGOTTEN);
         }
         with_prefix(prefix, id)
-    }
-
-    /// Whether this is the id of a path or of forgotten results.
-    pub(super) fn is_of_forget(id: ContentId) -> bool {
-        id.as_bytes().starts_with(&PATHS) || id.as_bytes()[16..].starts_with(FORGOTTEN)
     }
 }
 
@@ -210,8 +206,3 @@ fn with_prefix(prefix: [u8; 16], mut id: [u8; 32]) -> ContentId {
     id[..prefix.len()].copy_from_slice(&prefix);
     ContentId::from_bytes(id)
 }
-
-/// How the ids of the groups of paths begin.
-const PATHS: [u8; 16] = *b"evalmesh paths 1";
-/// What follows the prefix of the call in the ids of forgotten results.
-const FORGOTTEN: &[u8] = b"gone";

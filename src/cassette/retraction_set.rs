@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cutoffs::Group;
 use crate::id::{ContentId, NodeId};
 use crate::message::{Finding, LabelHash, Refutation, Retraction, RetractionSummary, Subject};
 use crate::request::Label;
@@ -14,6 +13,11 @@ use crate::request::Label;
 const MAX_PER_BUDGET: usize = 64 * 1024;
 /// From this many refutations with a date in the future on, a budget takes no more of those.
 const MAX_POSTDATED: usize = 1024;
+
+/// How the ids of the cutoffs of paths begin.
+pub(super) const PATHS: [u8; 16] = *b"evalmesh paths 1";
+/// What follows the prefix of the call in the ids of forgotten results.
+pub(super) const FORGOTTEN: &[u8] = b"gone";
 
 /// Retractions displace only those of the same budget.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -142,10 +146,15 @@ impl RetractionSet {
 fn budget(retraction: &Retraction) -> Budget {
     match Refutation::of(retraction) {
         Some(refutation) => Budget::Refutations(refutation.label),
-        None if Group::is_of_forget(retraction.id) => Budget::Forgotten(retraction.by),
+        None if is_of_forget(retraction.id) => Budget::Forgotten(retraction.by),
         None if retraction.answer == Retraction::NO_ANSWER => Budget::Refreshes(retraction.by),
         None => Budget::Answers(retraction.by),
     }
+}
+
+/// Whether this is the id of the cutoff of a path or of forgotten results.
+fn is_of_forget(id: ContentId) -> bool {
+    id.as_bytes().starts_with(&PATHS) || id.as_bytes()[16..].starts_with(FORGOTTEN)
 }
 
 fn age(retraction: &Retraction) -> (u64, u64) {
@@ -155,6 +164,7 @@ fn age(retraction: &Retraction) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cassette::cutoffs::Group;
     use crate::id::Digest;
     use crate::identity::Signature;
 
