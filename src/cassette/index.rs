@@ -20,6 +20,7 @@
 //! while the single writer adds entries, so a reader takes a [`Version`] before it reads, and its
 //! result is cached only if the version is still current.
 
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -34,6 +35,10 @@ use super::limits::MAX_CACHED_QUESTIONS;
 use super::question_state::{AnswerEntry, AnswerState, QuestionState};
 use super::recently_used::RecentlyUsed;
 use super::reply_cache::{CachedReply, ReplyCache};
+
+/// A question with more entries is worth a cached state, even while its reply is in memory. An
+/// observation that expires each minute gets thousands.
+const SHORT_HISTORY: usize = 4;
 
 /// Where the reply to a question is.
 pub(super) enum Location {
@@ -291,25 +296,49 @@ impl Index {
         if let Some(state) = self.states.get(id) {
             return Ok(state.clone());
         }
-        self.read_state(id, self.questions.find(id.fingerprint())?.as_slice())
+        let version = self.version(id);
+        let seqs = self.questions.find(id.fingerprint())?;
+        let state = self.read_state(id, seqs.as_slice())?;
+        if seqs.as_slice().len() > SHORT_HISTORY {
+            self.cache_state(*id, state.clone(), version);
+        }
+        Ok(state)
     }
 
     /// The time of a question's latest answer or retraction in microseconds since 1970, or 0 if it
     /// has none. Skips unreadable entries.
     pub(super) fn latest_timestamp(&self, id: &ContentId) -> Result<u64, ReadError> {
-        let mut latest = 0;
-        for &seq in self.questions.find(id.fingerprint())?.as_slice() {
-            let stored = match self.ledger.read(seq) {
-                Err(error) if error.is_loss() => continue,
-                stored => stored?,
+        Ok(self.latest_entry(id, |_| true)?.map_or(0, |(time, _)| time))
+    }
+
+    /// The latest readable entry of a question that is wanted, valid or not, and its time. Of equal
+    /// times the last entry wins. Observations that are known to be older are not read.
+    pub(super) fn latest_entry(
+        &self,
+        id: &ContentId,
+        is_wanted: impl Fn(&Entry) -> bool,
+    ) -> Result<Option<(u64, Entry)>, ReadError> {
+        let seqs = self.entries(id)?;
+        let is_long = seqs.len() > SHORT_HISTORY;
+        let times = if is_long { self.question_state(id)?.times() } else { BTreeMap::new() };
+        let at_most = |seq| (times.get(&seq).copied().unwrap_or(u64::MAX), seq);
+        let mut unread: BinaryHeap<_> = seqs.into_iter().map(at_most).collect();
+        let (mut latest, mut found) = (None, None);
+        while let Some((_, seq)) = unread.pop().filter(|bound| Some(*bound) > latest) {
+            let entry = match self.ledger.read(seq) {
+                Err(error) if error.is_loss() => None,
+                stored => stored?.map(|stored| stored.entry),
             };
-            let timestamp = stored.and_then(|stored| match &stored.entry {
+            let Some(entry) = entry.filter(&is_wanted) else { continue };
+            let time = match &entry {
                 Entry::Retracted { request, at, .. } => (request == id).then_some(*at),
                 entry => entry.record().filter(|it| it.request == *id).map(|it| it.observed_at),
-            });
-            latest = latest.max(timestamp.unwrap_or_default());
+            };
+            if let Some(time) = time.filter(|time| Some((*time, seq)) > latest) {
+                (latest, found) = (Some((time, seq)), Some((time, entry)));
+            }
         }
-        Ok(latest)
+        Ok(found)
     }
 
     /// Checks an answer that a peer announced; both arguments are fingerprints. Returns the id of
@@ -321,10 +350,11 @@ impl Index {
         answer: u64,
     ) -> Result<Option<ContentId>, ReadError> {
         let mut differing_seq = None;
-        for &seq in self.questions.find(question)?.as_slice() {
+        for &seq in self.questions.find(question)?.as_slice().iter().rev() {
             match self.ledger.fact(seq)?.filter(|(_, fact)| fact.question == question) {
                 Some((EntryEffect::Answer, fact)) if fact.answer != answer => {
-                    differing_seq = Some(seq)
+                    differing_seq = Some(seq);
+                    break;
                 }
                 _ => {}
             }
@@ -360,9 +390,10 @@ impl Index {
     /// loss is newly discovered. The mark is only cached; without it, a read finds the loss again.
     pub(super) fn mark_lost(&self, id: &ContentId, seq: u64) -> Result<bool, ReadError> {
         let version = self.version(id);
+        let was_cached = self.states.contains_key(id);
         let mut state = self.question_state(id)?;
         // A state that was not cached has just been read, and may already list the entry as lost.
-        let is_new = state.mark_lost(seq) || !self.states.contains_key(id);
+        let is_new = state.mark_lost(seq) || !was_cached;
         if is_new {
             self.cache_state(*id, state, version);
         }

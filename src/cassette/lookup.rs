@@ -87,7 +87,7 @@ impl Cassette {
     /// first. For a request of `Class::Observed`, whose answer changes over time (such as a fetched
     /// web page), it prefers the latest.
     pub fn lookup(&self, id: ContentId) -> Result<Lookup, CassetteError> {
-        self.lookup_with(id, u64::MAX, |_| true)
+        self.lookup_filtered(id, |_| true)
     }
 
     /// Like [`Self::lookup`], but also skips the answers for which `is_wanted` returns `false`.
@@ -96,7 +96,7 @@ impl Cassette {
         id: ContentId,
         is_wanted: impl Fn(&Record) -> bool,
     ) -> Result<Lookup, CassetteError> {
-        self.lookup_with(id, u64::MAX, is_wanted)
+        self.lookup_with(id, u64::MAX, 0, is_wanted)
     }
 
     /// Looks up a reply in memory only, so that the calling thread never waits for the disk. `None`
@@ -111,12 +111,16 @@ impl Cassette {
     /// Like [`Self::lookup_filtered`], for callers that stream large payloads. If a reply on disk
     /// is longer than `load_limit` bytes, its payloads that can be read in verified ranges (those
     /// of at least [`MIN_OUTBOARD_PAYLOAD`] bytes) are returned as references instead of bytes.
-    pub(super) fn lookup_with(
+    ///
+    /// Answers from before the time `not_before` are skipped, most of them unread.
+    pub(crate) fn lookup_with(
         &self,
         id: ContentId,
         load_limit: u64,
+        not_before: u64,
         is_wanted: impl Fn(&Record) -> bool,
     ) -> Result<Lookup, CassetteError> {
+        let is_wanted = |record: &Record| record.observed_at >= not_before && is_wanted(record);
         let index = &self.inner.index;
         let miss = |reason| {
             increment(&self.inner.counters.misses, 1);
@@ -147,7 +151,7 @@ impl Cassette {
             },
         }
         // The preferred answer is lost, untrusted or not wanted, but there may be others.
-        if let Some(found) = self.read_first_usable(id, load_limit, is_wanted)? {
+        if let Some(found) = self.read_first_usable(id, load_limit, not_before, is_wanted)? {
             return Ok(Lookup::Hit(self.count_hit(found, Tier::Disk)));
         }
         // Entries may have been marked as lost above, so the index is asked again for the reason.
@@ -172,19 +176,21 @@ impl Cassette {
         &self,
         id: ContentId,
         load_limit: u64,
+        not_before: u64,
         is_wanted: impl Fn(&Record) -> bool,
     ) -> Result<Option<Arc<CachedReply>>, CassetteError> {
         let mut state = self.inner.index.question_state(&id)?;
-        for seq in state.valid_seqs() {
+        let mut has_lost_any = false;
+        for seq in state.valid_seqs_since(not_before) {
             // The loss of an observation also invalidates the older ones.
-            if !state.is_valid(seq) {
+            if has_lost_any && !state.is_valid(seq) {
                 continue;
             }
             match self.read_reply(id, seq, load_limit) {
                 Ok(Ok(found)) if is_wanted(&found.record) => return Ok(Some(found)),
                 Ok(_) => {}
                 Err(error) if error.is_loss() => {
-                    state.mark_lost(seq);
+                    has_lost_any |= state.mark_lost(seq);
                     self.mark_lost(id, seq, &error)?;
                 }
                 Err(error) => return Err(error.into()),

@@ -10,6 +10,7 @@
 //! If that one is lost, the answers that it replaced are outdated, and count as lost too.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use crate::error::NotHeld;
 use crate::id::Digest;
@@ -138,7 +139,18 @@ impl QuestionState {
 
     /// The sequence numbers of the valid entries, preferred first.
     pub(super) fn valid_seqs(&self) -> Vec<u64> {
-        self.valid.iter().map(|entry| entry.seq).collect()
+        self.valid_seqs_since(0)
+    }
+
+    /// The same without the observations from before this time.
+    pub(super) fn valid_seqs_since(&self, time: u64) -> Vec<u64> {
+        let recent = self.valid.iter().filter(|it| it.observed_at.is_none_or(|at| at >= time));
+        recent.map(|entry| entry.seq).collect()
+    }
+
+    /// The times of the valid observations, by their sequence numbers.
+    pub(super) fn times(&self) -> BTreeMap<u64, u64> {
+        self.valid.iter().filter_map(|entry| Some((entry.seq, entry.observed_at?))).collect()
     }
 
     /// Whether `answer` is the preferred one.

@@ -72,7 +72,7 @@ impl Cassette {
         signer: &dyn Signer,
         is_wanted: impl Fn(&Record) -> bool,
     ) -> Result<Option<ProvenReply>, CassetteError> {
-        let Lookup::Hit(held) = self.lookup_with(id, max_bytes, is_wanted)? else {
+        let Lookup::Hit(held) = self.lookup_with(id, max_bytes, 0, is_wanted)? else {
             return Ok(None);
         };
         match self.inner.ledger.evidence(held.seq(), signer) {
@@ -109,14 +109,13 @@ impl Cassette {
     /// Whether storing `new` would add nothing, because the ledger has a trusted record of the same
     /// answer and label. For an observation, that record must also be at least as recent.
     pub(super) fn has_equivalent_record(&self, new: &Record) -> Result<bool, ReadError> {
-        let is_recent_enough =
-            |old: &Record| new.class != Class::Observed || old.observed_at >= new.observed_at;
-        for seq in self.inner.index.valid_entries(&new.request)? {
+        let not_before = if new.class == Class::Observed { new.observed_at } else { 0 };
+        for seq in self.inner.index.question_state(&new.request)?.valid_seqs_since(not_before) {
             let old = record_at(&self.inner.ledger, seq)?;
             if old.is_some_and(|old| {
                 old.answer() == new.answer()
                     && self.is_trusted(&old)
-                    && is_recent_enough(&old)
+                    && old.observed_at >= not_before
                     && (new.label().is_none() || old.label() == new.label())
             }) {
                 return Ok(true);

@@ -209,13 +209,13 @@ impl Cassette {
         if self.trust().is_some_and(|trust| !trust.members.is_member(me)) {
             return Ok(None);
         }
-        let mut records = self.records_of(id)?;
-        records.retain(|it| it.producer == me && it.class == Class::Observed && !it.stays_local());
+        let latest = self.latest_record(id, |it| {
+            it.producer == me && it.class == Class::Observed && !it.stays_local()
+        })?;
         // What has overtaken a run must stay.
         let replaces_at =
             |it: &Record| if self.is_cut_off(it) { it.began_at() } else { it.observed_at };
-        let latest = records.iter().max_by_key(|it| it.observed_at);
-        let until = latest.map(|it| replaces_at(it).saturating_sub(1));
+        let until = latest.map(|it| replaces_at(&it).saturating_sub(1));
         Ok(until.map(|until| Retraction::sign(signer, (id, Retraction::NO_ANSWER), until, false)))
     }
 
@@ -238,6 +238,17 @@ impl Cassette {
             records.extend(record_at(&self.inner.ledger, seq)?.filter(|it| it.request == id));
         }
         Ok(records)
+    }
+
+    /// The latest of [`Self::records_of`] that is wanted.
+    pub(crate) fn latest_record(
+        &self,
+        id: ContentId,
+        is_wanted: impl Fn(&Record) -> bool,
+    ) -> Result<Option<Record>, ReadError> {
+        let index = &self.inner.index;
+        let latest = index.latest_entry(&id, |it| it.record().is_some_and(|it| is_wanted(&it)))?;
+        Ok(latest.and_then(|(_, entry)| Some(entry.record()?.into_owned())))
     }
 
     /// Applies retractions at once, and then makes them durable. They hold until the node stops

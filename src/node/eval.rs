@@ -343,7 +343,7 @@ impl Node {
             held
         } else {
             let look_up = move || {
-                let found = cassette.lookup_filtered(id, accepts);
+                let found = cassette.lookup_with(id, u64::MAX, terms.not_before, accepts);
                 found.map_err(|error| EvalError::Ledger(error.to_string()))
             };
             match self.run_blocking(look_up).await? {

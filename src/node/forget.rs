@@ -138,15 +138,6 @@ fn dependants_of(cassette: &Cassette, id: ContentId) -> Result<BTreeSet<AnswerKe
     Ok(found)
 }
 
-fn latest_own(
-    cassette: &Cassette,
-    me: NodeId,
-    id: ContentId,
-) -> Result<Option<Record>, CassetteError> {
-    let own = cassette.records_of(id)?.into_iter().filter(|it| it.producer == me);
-    Ok(own.max_by_key(|it| it.observed_at))
-}
-
 /// The result of a refresh, and what it replaces under other keys.
 struct Replacement {
     new: Record,
@@ -157,7 +148,9 @@ struct Replacement {
 impl Replacement {
     /// For the latest answer of `me` to `id`. `None` if that is no result of a tool.
     fn find(cassette: &Cassette, me: NodeId, id: ContentId) -> Result<Option<Self>, CassetteError> {
-        let Some(new) = latest_own(cassette, me, id)? else { return Ok(None) };
+        let Some(new) = cassette.latest_record(id, |it| it.producer == me)? else {
+            return Ok(None);
+        };
         let Some(trace) = &new.trace else { return Ok(None) };
         let Some(call) = trace.call() else { return Ok(None) };
         if call == id {
@@ -291,7 +284,7 @@ impl Node {
         // Also without a fleet, or they would be used again once the latest is retracted.
         self.issue_retractions(move |node| {
             let (cassette, signer) = (node.cassette(), &node.inner.identity);
-            let new = latest_own(cassette, node.id(), id)?;
+            let new = cassette.latest_record(id, |it| it.producer == node.id())?;
             let replacement = new.map(|new| Replacement { new, old: Vec::new() });
             // The question of a local one must not be named, so it needs the cutoffs of a refresh.
             let local = replacement.iter().filter(|it| it.new.stays_local());

@@ -1,6 +1,7 @@
 //! Tests of the cassette. What they share is here; each topic has its file.
 
 mod evict;
+mod history;
 mod hooked;
 mod interleavings;
 mod lookup;
