@@ -3,7 +3,7 @@
  *
  * JavaScript cannot cancel a call. One that has timed out may still end before its tool does, and
  * would then seem to have been used. Libraries build timeouts in many ways, but each needs a timer
- * to wake the tool while the call is open.
+ * to wake the tool while the call is open, or to abort a signal that the tool reads afterwards.
  */
 
 import { createHook, executionAsyncResource } from "node:async_hooks";
@@ -19,14 +19,17 @@ export class Timing {
   #hasSlowCall = false;
   /** It may only have slept. */
   wasWoken = false;
-  /** A race was decided without the call, or a timer has led to a rejection. */
+  /** A race was decided without the call, or a timer has led to a rejection or an abort. */
   hasTimedOut = false;
   /** What it waits for, oldest first, each with the number of timers' turns before that began. */
   readonly #waits = new Map<object, number>();
   #endedWaits = 0;
+  /** The number of timers' turns before its first wait. */
+  #firstWait = Infinity;
 
   beginWait(awaited: object): void {
     this.#waits.set(awaited, turns);
+    this.#firstWait = Math.min(this.#firstWait, turns);
   }
 
   endWait(awaited: object): void {
@@ -40,6 +43,11 @@ export class Timing {
       const isWithoutCall = this.#waits.size > 0 && this.#endedWaits === ended;
       this.hasTimedOut ||= isWithoutCall || (isTurnOfTimer && this.wasWaiting());
     };
+  }
+
+  /** It has read a signal that a timer aborted in that turn. */
+  noteAbort(turn: number): void {
+    this.hasTimedOut ||= this.#firstWait < turn;
   }
 
   noteCall(origin: string | undefined, millis: number): void {
@@ -72,12 +80,16 @@ let stopHook: (() => void) | undefined;
 /** Whether the present code is a timer's, or reacts to a promise that this has settled. */
 let isTurnOfTimer = false;
 let turns = 0;
-let hasWrappedRaces = false;
+let hasWrapped = false;
 
 /** Looks for timeouts until the result is called. The hook costs a little for each promise. */
 export function watchTimers(): () => void {
   if (watchers++ === 0) {
-    wrapRaces();
+    if (!hasWrapped) {
+      hasWrapped = true;
+      wrapRaces();
+      wrapSignals();
+    }
     try {
       const stopSettled = v8.promiseHooks.onSettled(onSettled) as () => void;
       const hook = createHook({ init: onInit, before: beforeCallback }).enable();
@@ -97,8 +109,9 @@ export function watchTimers(): () => void {
 export function warnOfTimer(tool: string, isForReplay: boolean): void {
   const fate = isForReplay ? "kept only for replays" : "not cached";
   warnOnce(
-    `this result of \`${tool}\` is ${fate}, because a timer woke it or a race ended during a ` +
-      "nested call, as in a timeout; if it only sleeps or limits a rate, do that in the inner tool",
+    `this result of \`${tool}\` is ${fate}, because a timer woke it or aborted its signal, ` +
+      "or a race ended, during a nested call, as in a timeout; " +
+      "if it only sleeps or limits a rate, do that in the inner tool",
   );
 }
 
@@ -139,9 +152,37 @@ function isRejected(promise: Promise<unknown>): boolean {
   return /^[^{]*\{\s*<rejected>/.test(text);
 }
 
+/** An abort counts only when it is read, since the signal of a finished request expires too. */
+function wrapSignals(): void {
+  const turnOfAbort = new WeakMap<object, number>();
+  const { prototype } = AbortSignal;
+  const spy = (original: unknown, note: (signal: object) => void) =>
+    new Proxy(original as () => unknown, {
+      apply(method, signal: object, args): unknown {
+        note(signal);
+        return Reflect.apply(method, signal, args);
+      },
+    });
+  const onAbort = (signal: object): void => {
+    if (isTurnOfTimer) turnOfAbort.set(signal, turns);
+  };
+  const onRead = (signal: object): void => {
+    const turn = turnOfAbort.get(signal);
+    // Listeners that were left behind read it at once. `onSettled` sees those that wake the tool.
+    if (turn === undefined || (isTurnOfTimer && turn === turns)) return;
+    running()?.timing.noteAbort(turn);
+  };
+  for (const [name, note] of Object.entries({ dispatchEvent: onAbort, throwIfAborted: onRead })) {
+    const method: unknown = Reflect.get(prototype, name);
+    if (method) Reflect.set(prototype, name, spy(method, note));
+  }
+  for (const name of ["aborted", "reason"]) {
+    const get = Reflect.getOwnPropertyDescriptor(prototype, name)?.get;
+    if (get) Reflect.defineProperty(prototype, name, { get: spy(get, onRead) });
+  }
+}
+
 function wrapRaces(): void {
-  if (hasWrappedRaces) return;
-  hasWrappedRaces = true;
   for (const name of ["race", "any"] as const) {
     const apply = (race: () => unknown, kind: unknown, args: unknown[]): Promise<unknown> => {
       const first = Reflect.apply(race, kind, args) as Promise<unknown>;

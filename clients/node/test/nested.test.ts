@@ -2,6 +2,7 @@ import { deepEqual, equal, match, notEqual, rejects } from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
+import { Readable } from "node:stream";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
@@ -274,6 +275,33 @@ test("a race that an abort has won is not cached", async () => {
   };
   equal((await tool("skips", skipping, options).answer()).id, null);
   match(String(await warnings()), /a race ended/);
+});
+
+test("a signal that expires during a call counts only if it is read", async () => {
+  const uses: Record<string, (call: () => Promise<void>, signal: AbortSignal) => Promise<unknown>> =
+    {
+      map: (call, signal) => Readable.from([1, 2]).map(call, { signal }).toArray(),
+      check: (call, signal) => call().then(() => signal.throwIfAborted()),
+      request: async (call, signal) => {
+        await (await fetch("data:,text", { signal })).text();
+        await Readable.from([1, 2]).map(call).toArray();
+      },
+    };
+  for (const [key, use] of Object.entries(uses)) {
+    const options = { observed: true, version: 1, key };
+    const slow = tool(`outlasts ${key}`, () => setTimeout(20), options);
+    const using = async () => {
+      const controller = new AbortController();
+      const call = () => {
+        globalThis.setTimeout(() => controller.abort(), 1);
+        return slow();
+      };
+      await use(call, controller.signal).catch(() => undefined);
+    };
+    const { id } = await tool(`signal for ${key}`, using, options).answer();
+    equal(id !== null, key === "request", key);
+  }
+  match(String(await warnings()), /aborted its signal/);
 });
 
 test("work that outlives its tool belongs to the one around that", async () => {

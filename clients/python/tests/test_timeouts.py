@@ -3,14 +3,17 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import datetime
 import inspect
 import multiprocessing.pool
 import sys
 import threading
 from pathlib import Path
 
+import joblib
 import pytest
 from support import python
+from tornado import gen
 
 from evalmesh import tool
 
@@ -122,6 +125,83 @@ def test_a_timeout_counts_although_its_call_ends(how):
     else:
         with pytest.warns(match="expired during a nested call"):
             assert asyncio.run(falls_back.answer()).id is None
+
+
+@pytest.mark.parametrize("how", ["fails", "cancels", "task", "future", "as_completed", "joblib"])
+def test_a_timeout_is_known_by_what_it_does(how):
+    has_begun, may_end, has_ended = threading.Event(), threading.Event(), threading.Event()
+
+    @tool(observed=True, version=1, key=how, name=f"late for {how}")
+    def late():
+        has_begun.set()
+        may_end.wait()
+
+    def work():
+        late()
+        has_ended.set()
+
+    def jobs():
+        yield joblib.delayed(work)()
+        yield joblib.delayed(int)()
+        has_begun.wait()
+
+    async def give_up():
+        if how == "joblib":
+            return joblib.Parallel(2, backend="threading", timeout=0.01)(jobs())
+        loop = asyncio.get_running_loop()
+        call = loop.run_in_executor(None, work)
+        has_begun.wait()
+        if how == "fails":
+            return await gen.with_timeout(datetime.timedelta(seconds=0.01), call)
+        if how == "cancels":
+            shielded = asyncio.shield(call)
+            loop.call_later(0.01, lambda: shielded.cancel("too late"))
+            return await shielded
+        if how == "as_completed":
+            return await next(asyncio.as_completed([call, asyncio.sleep(0.01)]))
+        deadline = asyncio.ensure_future((asyncio if how == "task" else gen).sleep(0.01))
+        return await asyncio.wait([call, deadline], return_when=asyncio.FIRST_COMPLETED)
+
+    @tool(observed=True, version=1, key=how, name=f"goes on after {how}")
+    async def goes_on():
+        errors = gen.TimeoutError, multiprocessing.TimeoutError, asyncio.CancelledError
+        with contextlib.suppress(*errors):
+            await give_up()
+        may_end.set()
+        has_ended.wait()
+
+    with pytest.warns(match="has not ended in time|expired during a nested call"):
+        assert asyncio.run(goes_on.answer()).id is None
+
+
+def test_pauses_and_timeouts_that_do_not_expire_are_cached():
+    may_end = asyncio.Event()
+    double = tool(observed=True, version=1, name="double")(lambda it: 2 * it)
+
+    @tool(observed=True, version=1, key=None)
+    async def step(number):
+        if number is None:
+            await may_end.wait()
+
+    async def job(number):
+        await asyncio.sleep(0.01)
+        await (step(number) if number % 2 else asyncio.to_thread(double, number))
+        await asyncio.sleep(0.01)
+
+    @tool(observed=True, version=1, key=None)
+    async def patient():
+        held = gen.with_timeout(datetime.timedelta(seconds=600), step(None))
+        await asyncio.gather(job(0), asyncio.sleep(0.01), gen.sleep(0.01))
+        for it in asyncio.as_completed([job(1), job(2)]):
+            await it
+        left = {asyncio.create_task(job(it)) for it in range(3, 7)}
+        while left:
+            _, left = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
+        joblib.Parallel(2, backend="threading", timeout=600)(map(joblib.delayed(double), range(4)))
+        may_end.set()
+        await held
+
+    assert asyncio.run(patient.answer()).id
 
 
 @tool(version=1)

@@ -19,10 +19,14 @@ from ._errors import Error, warn_once
 from ._pending import Pending
 from ._wrapping import Methods, Wrapping
 
-# The packages whose timers end a wait. Those of others refill a rate limiter, for example.
+# The packages whose timers end a wait. Other timers are judged by what they do.
 _WITH_TIMEOUTS = {"asyncio", "_asyncio", "anyio", "async_timeout"}
 # What the timer of `asyncio.sleep` calls.
 _END_OF_SLEEP = "_set_result_unless_cancelled"
+# The callbacks with which `asyncio.wait` and `asyncio.as_completed` learn who is first.
+_END_OF_RACE = {"_on_completion", "_handle_completion"}
+# The `id` of a `ThreadPool`, once for each task that it is running for a tool.
+_busy_pools: list[int] = []
 # The pools whose threads a run may have started.
 _shared_pools: "weakref.WeakSet[Any]" = weakref.WeakSet()
 _calls_by_loop: "weakref.WeakKeyDictionary[Any, weakref.WeakSet[Any]]" = weakref.WeakKeyDictionary()
@@ -107,11 +111,31 @@ def _submit_to_process(submit: Any, pool: Any, /, *args: Any, **kwargs: Any) -> 
 
 def _give_to_pool(give: Any, pool: Any, func: Any, *args: Any, **kwargs: Any) -> Any:
     has_threads = isinstance(pool, sys.modules["multiprocessing.pool"].ThreadPool)
-    task = _for_thread(pool, func) if has_threads else _for_process(func)
+    task = _for_thread(pool, _counted(pool, func)) if has_threads else _for_process(func)
     for name in ("callback", "error_callback"):
         if kwargs.get(name):
             kwargs[name] = _for_thread(pool, kwargs[name])
     return give(pool, task, *args, **kwargs)
+
+
+def _counted(pool: Any, task: Callable[..., Any]) -> Callable[..., Any]:
+    pool_id = id(pool)
+
+    def counted(*args: Any, **kwargs: Any) -> Any:
+        _busy_pools.append(pool_id)
+        try:
+            return task(*args, **kwargs)
+        finally:
+            _busy_pools.remove(pool_id)
+
+    return counted if _runs.caller() else task
+
+
+def _terminate_pool(terminate: Any, pool: Any) -> None:
+    """The threads go on and end their calls, but the results are lost."""
+    if (run := _runs.caller()) and run.pending.calls and id(pool) in _busy_pools:
+        run.pending.begin_wait(pool)
+    terminate(pool)
 
 
 def _give_lazily(
@@ -267,14 +291,62 @@ def _join_process(join: Any, process: Any, timeout: float | None = None) -> None
 
 
 def _set_timer(set_timer: Any, loop: Any, /, *args: Any, **kwargs: Any) -> Any:
-    if len(args) < 2 or not _runs.caller() or not _is_timeout(callback := args[1]):
+    if len(args) < 2 or not _runs.caller():
         return set_timer(loop, *args, **kwargs)
 
     def expire(*arguments: Any) -> None:
-        _note_timeout()
-        callback(*arguments)
+        callback, run = args[1], _runs.caller()
+        if _is_timeout(callback):
+            _note_timeout()
+        if not run or not run.pending.calls:
+            callback(*arguments)
+            return
+        with _watching_futures(loop, run.pending):
+            callback(*arguments)
 
     return set_timer(loop, args[0], expire, *args[2:], **kwargs)
+
+
+@contextlib.contextmanager
+def _watching_futures(loop: Any, pending: Pending) -> Iterator[None]:
+    """Notes a timeout if the present timer fails a future, cancels one, or decides a race.
+
+    Futures are native and cannot be wrapped, but one that ends schedules its callbacks.
+    """
+    import asyncio
+
+    call_soon, was_replaced = loop.call_soon, "call_soon" in vars(loop)
+
+    def schedule(callback: Any, *args: Any, **kwargs: Any) -> Any:
+        handle = call_soon(callback, *args, **kwargs)
+        if not args or not isinstance(future := args[0], asyncio.Future):
+            return handle
+        task = getattr(callback, "__self__", None)
+        # `exception()` would silence the report of one that nobody retrieves.
+        if future.cancelled() or future._exception is not None or _ends_race(callback):
+            pending.note_timeout()
+        elif isinstance(task, asyncio.Task) and any(
+            _ends_race(it) for it, _ in task._callbacks or ()
+        ):
+            call_soon(after_waking, task)
+        return handle
+
+    def after_waking(task: Any) -> None:
+        # A deadline ends with its sleep. A retry goes on, and a job that pauses has made its call.
+        if task.done() and task not in pending.workers:
+            pending.note_timeout()
+
+    loop.call_soon = schedule
+    try:
+        yield
+    finally:
+        del loop.call_soon
+        if was_replaced:
+            loop.call_soon = call_soon
+
+
+def _ends_race(callback: Any) -> bool:
+    return getattr(callback, "__name__", "") in _END_OF_RACE
 
 
 def end_with_loop(call: Any) -> None:
@@ -308,6 +380,7 @@ _METHODS: Methods = {
             ("apply_async", "map", "map_async", "starmap", "starmap_async"), _give_to_pool
         ),
         **dict.fromkeys(("imap", "imap_unordered"), _give_lazily),
+        **dict.fromkeys(("terminate",), _terminate_pool),
     },
     ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result},
     ("multiprocessing.process", "BaseProcess"): {"start": _start_process, "join": _join_process},

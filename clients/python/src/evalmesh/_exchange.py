@@ -97,7 +97,7 @@ class Exchange:
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
             self._parent._has_children = True
-            self._parent.pending.calls.add(self)
+            self._parent.pending.add_call(self)
         self.answer: Answer[Any] | None = None
         self._response: Connection | None = None
         self._claim: tuple[_http.Address, str] | None = None

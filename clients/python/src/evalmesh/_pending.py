@@ -3,7 +3,10 @@
 Its result then depends on timing, as a fallback does, and must not be cached.
 """
 
+import contextlib
+import sys
 import threading
+import weakref
 from concurrent.futures import Future
 from typing import Any
 
@@ -16,6 +19,8 @@ class Pending:
         """Its tasks in pools that have not ended, each with the thread that has submitted it."""
         self.polled: set[Future[Any]] = set()
         """Those that it has asked whether they are done. Others may only log, for example."""
+        self.workers: weakref.WeakSet[Any] = weakref.WeakSet()
+        """Its asyncio tasks that have called a tool or used a pool, and so are no deadlines."""
         self.has_used_processes = False
         """Whether it has given work to other processes, whose calls only the node knows."""
         self.doubt: str | None = None
@@ -24,7 +29,12 @@ class Pending:
         self._waits: set[tuple[object, int]] = set()
         self._has_timed_out = False
 
+    def add_call(self, call: object) -> None:
+        self.calls.add(call)
+        self._note_worker()
+
     def add_task(self, task: Future[Any]) -> None:
+        self._note_worker()
         self._tasks[task] = threading.get_ident()
         task.add_done_callback(self._tasks.pop)
 
@@ -53,3 +63,10 @@ class Pending:
         if self._has_timed_out:
             return "one of its timeouts expired during a nested call"
         return self.doubt
+
+    def _note_worker(self) -> None:
+        # Importing asyncio is slow. Outside an event loop, it raises.
+        if current_task := getattr(sys.modules.get("asyncio"), "current_task", None):
+            with contextlib.suppress(RuntimeError):
+                if task := current_task():
+                    self.workers.add(task)
