@@ -185,6 +185,11 @@ impl Replacement {
         Group::off_route_of(&self.new).map(|group| (group, self.until()))
     }
 
+    fn same_question(&self) -> Option<(Group<'_>, u64)> {
+        let step = RouteStep::taken_by_none(self.new.request);
+        Some((Group::OffRoute(self.new.trace.as_ref()?.call()?, step), self.until()))
+    }
+
     /// A cutoff also covers the runs that are under way at its time. An observation that has begun
     /// after the refresh may have seen a newer state, so it must stay.
     fn until(&self) -> u64 {
@@ -286,10 +291,10 @@ impl Node {
             let (cassette, signer) = (node.cassette(), &node.inner.identity);
             let new = cassette.latest_record(id, |it| it.producer == node.id())?;
             let replacement = new.map(|new| Replacement { new, old: Vec::new() });
-            // The question of a local one must not be named, so it needs the cutoffs of a refresh.
+            // The question of a local one must not be named, so a cutoff stands for it.
             let local = replacement.iter().filter(|it| it.new.stays_local());
             let groups = replacement.iter().flat_map(Replacement::off_route);
-            let groups = groups.chain(local.flat_map(Replacement::groups));
+            let groups = groups.chain(local.filter_map(Replacement::same_question));
             let mut retractions = cassette.sign_cutoffs(signer, groups);
             retractions.extend(cassette.sign_replacement(signer, id)?);
             Ok(retractions)

@@ -35,6 +35,11 @@ impl RouteStep {
         Self { question: question.fingerprint(), list: Self::END }
     }
 
+    /// Every route that has this question is off this step.
+    pub(crate) fn taken_by_none(question: ContentId) -> Self {
+        Self { question: question.fingerprint(), list: u64::MAX }
+    }
+
     /// The first half is zeros. Steps from one question sort next to each other.
     pub(crate) fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
