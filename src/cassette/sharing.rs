@@ -107,9 +107,11 @@ impl Cassette {
     }
 
     /// Whether storing `new` would add nothing, because the ledger has a trusted record of the same
-    /// answer and label. For an observation, that record must also be at least as recent.
+    /// answer and label. If it may expire, that record must also be at least as recent.
     pub(super) fn has_equivalent_record(&self, new: &Record) -> Result<bool, ReadError> {
-        let not_before = if new.class == Class::Observed { new.observed_at } else { 0 };
+        let is_of_call = new.trace.as_ref().is_some_and(|trace| trace.call().is_some());
+        let not_before =
+            if new.class == Class::Observed || is_of_call { new.observed_at } else { 0 };
         for seq in self.inner.index.question_state(&new.request)?.valid_seqs_since(not_before) {
             let old = record_at(&self.inner.ledger, seq)?;
             if old.is_some_and(|old| {

@@ -167,7 +167,7 @@ impl CassetteWriter {
     ///
     /// Appends nothing if the same answer is already stored from a producer that this node trusts.
     /// An `Observed` reply that is newer than the stored one is still appended, because the
-    /// timestamp decides which answer is served.
+    /// timestamp decides which answer is served. So is a tool's, which may have a maximum age.
     pub fn adopt(&mut self, reply: VerifiedReply, announce: bool) -> Result<Ticket, LedgerError> {
         self.adopt_prepared(Box::new(PreparedRecord::adopted(reply)?), announce)
     }

@@ -96,6 +96,12 @@ impl Fabric {
         expected
     }
 
+    /// Whether a member may tell its name in a moment.
+    #[cfg(feature = "node")]
+    pub(crate) fn expects_names(&self, now: Time) -> bool {
+        !self.expected_members(now).is_empty() || self.peers.values().any(|it| it.name.is_none())
+    }
+
     /// Whether a member takes calls about streams, or is expected back in a moment.
     #[cfg(feature = "node")]
     pub(crate) fn is_worth_calling(&self, now: Time, node: NodeId) -> bool {

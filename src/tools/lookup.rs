@@ -11,6 +11,7 @@
 //! digest that identifies the reply, not an `Answer`.
 
 mod entries;
+mod placed;
 mod replacing;
 mod shared;
 mod taped;

@@ -23,18 +23,24 @@ use crate::client::stream_reader::Source;
 use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::Origin;
 use crate::id::ContentId;
-use crate::memo::dependency::Dependency;
+use crate::memo::dependency::{Dependency, NESTED, RESULT_ENCODING};
 use crate::node::Pending;
 use crate::node::activity::Reason;
 use crate::node::control::calls;
 use crate::node::streams::random_name;
 use crate::placement::{Place, tool_key};
+use crate::record::RootKind;
 use crate::request::AnswerFrom;
 use crate::stream::protocol::{Op, Outcome};
 
 const RAN_AGAIN: &str = "was given to a peer, and has run here as well; a peer finds no files, and \
     must offer it with the same `max_age`, variables and inner tools, and keeps what only this \
     node has forgotten";
+const NOT_PLACED: &str = "has run here and not on its peer, which lacks files or variables that \
+    earlier runs have read";
+/// When a nested call that is placed first looks for a circle. The pause then doubles.
+const FIRST_CIRCLE_CHECK: Duration = Duration::from_secs(1);
+const MAX_CIRCLE_CHECK_PAUSE: Duration = Duration::from_secs(30);
 
 /// While this exists, members of the fleet can have a tool run here; see [`Tool::offer`].
 #[must_use = "dropping it withdraws the offer"]
@@ -58,8 +64,8 @@ where
         }
         let key = tool_key(&self.asked(Encoded::new(&())?, true).await?.first.request);
         let (offer, host) = (random_name()?, self.host.clone());
-        let nowhere = Workspace::new(format!("/nonexistent-{offer}").into()).chosen(Choice::Sealed);
-        let tool = Self { workspace: Arc::new(nowhere), ..self.with_job(Arc::default()) };
+        let here = self.place(Place::Here).with_job(Arc::default());
+        let tool = Self { workspace: Arc::new(nowhere(offer)), ..here };
         host.call(calls::take_call(offer, key)).await?;
         let serve = async move {
             let mut serving = JoinSet::new();
@@ -130,7 +136,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 
     /// The same tool for a call that has got one of this node's jobs.
     fn with_job(&self, job: Arc<Notify>) -> Self {
-        let mut tool = self.place(Place::Here);
+        let mut tool = self.clone();
         tool.callers.job = Some(job);
         tool
     }
@@ -157,7 +163,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(match self.place {
             Place::Here | Place::Anywhere => true,
             Place::Node(node) => node == me,
-            Place::Home => self.host.call_if_known(calls::home()).await? == Some(me),
+            // If it is away, the cache may still answer.
+            Place::Home => self.host.call(calls::home()).await.is_ok_and(|home| home == me),
         })
     }
 
@@ -167,20 +174,62 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // This node will do as well, and a long `map` saves a lookup for each input.
             return Ok(false);
         }
-        let is_of_tools = |it: &Dependency| *it == Dependency::nested() || it.tool().is_some();
-        let suits_peer = |question: &Question| question.fingerprints.keys().all(is_of_tools);
         Ok(match self.find(asked).await? {
-            (_, Ok(hit)) => suits_peer(&hit.question) && !self.is_usable(&hit, asked).await?,
+            (_, Ok(hit)) => {
+                !self.is_usable(&hit, asked).await?
+                    && self.suits_peer(&hit.question).await?
+                    && self.renewed_by_peer(&hit, asked).await?.is_none()
+            }
             // The list of dependencies outlasts a retracted reply.
-            (last, Err(_)) => last.id != asked.first.id && suits_peer(&last),
+            (last, Err(_)) => last.id != asked.first.id && self.suits_peer(&last).await?,
         })
+    }
+
+    /// Whether a peer, which finds no files, may come to the same question.
+    async fn suits_peer(&self, question: &Question) -> Result<bool, EvalError> {
+        let mut inputs = question.fingerprints.as_ref().clone();
+        inputs.retain(|it, _| {
+            it.tool().is_none()
+                && !(it.kind == RootKind::External
+                    && [NESTED, RESULT_ENCODING].contains(&&*it.name))
+        });
+        // Only a named peer is worth the risk that its variables differ.
+        if inputs.is_empty() || self.place == Place::Anywhere {
+            return Ok(inputs.is_empty());
+        }
+        let me = self.host.id().await?;
+        if self.host.record_of(question.id).await?.is_some_and(|it| it.producer == me) {
+            // The peer's result has not fitted the last time.
+            return Ok(false);
+        }
+        let nowhere = nowhere(random_name()?);
+        let compare = move || {
+            inputs.iter().all(|(input, here)| {
+                nowhere.locate(input).is_none() && nowhere.fingerprint(input) == *here
+            })
+        };
+        self.host.blocking(compare).await
+    }
+
+    /// Ends if the peer's run waits for this caller. Nodes learn who waits for whom only from
+    /// lookups, and a placed call makes none meanwhile.
+    async fn until_circle(&self, asked: &Asked) {
+        let mut pause = FIRST_CIRCLE_CHECK;
+        let is_nested = asked.first.request.options.parent.is_some();
+        while is_nested && self.host.sleep(pause).await {
+            if Box::pin(self.is_in_circle(asked)).await == Ok(true) {
+                return;
+            }
+            pause = (pause * 2).min(MAX_CIRCLE_CHECK_PAUSE);
+        }
+        std::future::pending().await
     }
 
     /// As `shared_answer`, once a peer has computed the result or this node has a free job.
     pub(super) async fn placed_answer(&self, asked: &Asked) -> Result<Answered, NoAnswer> {
         if self.callers.job.is_some() && self.may_run_here().await? {
             // It would wait for a job that its callers may have taken.
-            return Ok(Box::pin(self.shared_answer(asked)).await?);
+            return Ok(Box::pin(self.place(Place::Here).shared_answer(asked)).await?);
         }
         let (host, session) = (&self.host, random_name()?);
         let mut request = asked.first.request.clone();
@@ -202,15 +251,16 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             biased;
             placed = &mut placing => match placed {
                 Ok((answer, report)) => {
-                    if report.node.is_some() && matches!(answer.origin, Origin::Peer(_)) {
+                    let origin = report.node.map_or(answer.origin, Origin::Peer);
+                    if report.node.is_some() {
                         asked.missed.get_or_init(|| Reason::New);
                     }
                     // Its copy may not be written yet, and a second lookup could start the tool.
                     let is_reply = Dependency::decode_list(&answer.reply).is_none();
                     if is_reply && self.is_usable_as_it_is(&answer, asked).await? {
-                        return Ok((answer.reply, answer.origin, Some(asked.first.clone())));
+                        return Ok((answer.reply, origin, Some(asked.first.clone())));
                     }
-                    Some(answer.origin)
+                    Some(origin)
                 }
                 Err(error) => match EvalError::from(error) {
                     // The peer still uses an answer that this node has forgotten.
@@ -223,12 +273,28 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 },
             },
             () = turn => None,
+            // Here the chain of callers tells whether it is a real one.
+            () = self.until_circle(asked) => None,
         };
+        if let Some(origin) = fetched_from.filter(|_| self.class.is_reproducible())
+            && let Ok(Some((reply, _, question))) = Box::pin(self.fetch_placed(asked)).await
+        {
+            return Ok((reply, origin, question));
+        }
         let was_placed = asked.missed.get().is_some();
-        let (reply, origin, question) = self.answer_in_job(asked, placing).await?;
-        if was_placed && origin == Origin::Computed {
+        let tool = self.place(if fetched_from.is_some() { self.place } else { Place::Here });
+        let (reply, origin, question) = tool.answer_in_job(asked, placing).await?;
+        let has_run = origin == Origin::Computed && asked.missed.get().is_some();
+        if has_run && was_placed {
             self.checked_identity()?.warn_once(RAN_AGAIN);
+        } else if has_run && fetched_from.is_some() && self.may_run_here().await == Ok(false) {
+            self.checked_identity()?.warn_once(NOT_PLACED);
         }
         Ok((reply, fetched_from.filter(|_| origin != Origin::Computed).unwrap_or(origin), question))
     }
+}
+
+/// The directory of a tool that runs for a peer.
+fn nowhere(name: ContentId) -> Workspace {
+    Workspace::new(format!("/nonexistent-{name}").into()).chosen(Choice::Sealed)
 }

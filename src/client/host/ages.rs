@@ -70,6 +70,8 @@ impl Host {
 
     /// The earliest time of an answer that replaces this one. The node may have that already.
     /// `None` if it has neither: the answer was withdrawn meanwhile, or could not be written.
+    ///
+    /// This may only raise a bound; see [`Self::record_or_successor`].
     pub(crate) async fn time_after(&self, answer: &Answer) -> Result<Option<u64>, EvalError> {
         Ok(self.record_or_successor(answer).await?.map(|record| {
             let is_successor = record.answer() != answer.reply.answer();
@@ -78,6 +80,7 @@ impl Host {
     }
 
     /// The record of an answer that may have just been fetched, or the one that has replaced it.
+    /// It is an earlier one if the disk is full, or if the first answer wins.
     pub(crate) async fn record_or_successor(
         &self,
         answer: &Answer,

@@ -40,6 +40,13 @@ impl Node {
         let opened = self.open_session(name, Caller::Local, has_input)?;
         let placing = async {
             let mut resolved = self.resolve(request, 0).await?;
+            if place == Place::Home && self.is_home_away().await {
+                let id = self.id_of(&Arc::new(resolved.clone())).await?;
+                if !has_input && let Some(hit) = self.cached_answer(&opened, id, &resolved).await? {
+                    return Ok((hit, Report::default()));
+                }
+                self.wait_for_home().await;
+            }
             let only = self.only_node(place, &resolved.request, has_input).await?;
             // The fabric would pass on a shader that the caller wants to run on this node.
             let is_named = matches!(place, Place::Node(_) | Place::Home) && only == Some(self.id());
@@ -129,6 +136,21 @@ impl Node {
         };
         let names = self.inspect(|driver| driver.fabric.names()).await?;
         Ok(find_node(&names, &home)?)
+    }
+
+    async fn is_home_away(&self) -> bool {
+        self.inner.placement.home.is_some() && self.home().await.is_err()
+    }
+
+    /// Bridges a short break. Only connected nodes have names, so it may be any that is expected.
+    async fn wait_for_home(&self) {
+        let is_any_expected = || self.inspect(|it| it.fabric.expects_names(it.clock.now()));
+        let waiting = async {
+            while self.is_home_away().await && is_any_expected().await == Ok(true) {
+                sleep(RECHECK_INTERVAL).await;
+            }
+        };
+        let _ = timeout(REJOIN_TIME, waiting).await;
     }
 
     /// The answer, if a node has it or this one is already getting it.
@@ -308,12 +330,15 @@ impl Node {
         let id =
             opened.session.whole_id(self, ticket.id, request).await.map_err(|it| (None, it))?;
         let accept: Accept = request.options.accept.clone().unwrap_or_default();
-        match self.get_announced(id, &accept, Some(digest), ANNOUNCEMENT_TIME).await {
+        // The caller of a tool replaces its own expired answer, which hides the new one until then.
+        let is_hidden = request.program.engine == Engine::Tool && request.class.is_reproducible();
+        let digest = (!is_hidden).then_some(digest);
+        match self.get_announced(id, &accept, digest, ANNOUNCEMENT_TIME).await {
             // For these classes the peer serves only its first answer.
             Ok(answer)
                 if request.class.is_reproducible()
                     && !request.accepts_recorded()
-                    && answer.reply.answer() != digest =>
+                    && digest.is_some_and(|it| it != answer.reply.answer()) =>
             {
                 let why = "the new output differs from the cached one; `forget` that to get it";
                 Err((None, EvalError::Failed(why.to_owned())))

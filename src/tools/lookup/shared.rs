@@ -172,7 +172,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 watcher.send_replace(Source::Node(question.id));
             }
             let terms = Terms {
-                is_paid: self.is_paid(),
+                is_paid: self.asks_all_members(),
                 not_before,
                 is_resumed: self.is_resumed,
                 is_announced: false,
@@ -223,12 +223,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Verdict::TooOld => earliest,
                 Verdict::Outdated | Verdict::Uncheckable => {
                     let after = match self.host.time_after(&hit.answer).await? {
-                        Some(after) => after,
+                        Some(after) if after > not_before => after,
                         // Only one that could not be written comes a second time.
-                        None if undated.replace(hit.key()) == Some(hit.key()) => self.host.now(),
-                        None => not_before,
+                        _ if undated.replace(hit.key()) == Some(hit.key()) => self.host.now(),
+                        _ => not_before,
                     };
-                    earliest.max(after)
+                    earliest.max(after).max(not_before)
                 }
             };
         }

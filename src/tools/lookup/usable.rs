@@ -7,9 +7,11 @@ use futures::future::try_join_all;
 use serde::Serialize;
 
 use super::{Asked, Hit};
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest};
+use crate::placement::Place;
 use crate::reply::Reply;
 use crate::request::{Accept, Class, Terms};
 use crate::tools::Tool;
@@ -43,6 +45,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         self.class == Class::Observed
     }
 
+    /// Whether a miss asks the members that have not announced an answer. One that has just run a
+    /// placed call may not have done that yet.
+    pub(super) fn asks_all_members(&self) -> bool {
+        self.is_paid() || self.place != Place::Here
+    }
+
     pub(in crate::tools) async fn is_usable(
         &self,
         hit: &Hit,
@@ -57,6 +65,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         answer: &Answer,
         asked: &Asked,
     ) -> Result<bool, EvalError> {
+        if self.is_of_retracted_run(answer).await? {
+            return Ok(false);
+        }
         self.is_usable(&Hit { question: asked.first.clone(), answer: answer.clone() }, asked).await
     }
 
@@ -85,7 +96,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Verdict, EvalError> {
         let max_age = self.host.age_limit();
         let earliest = Terms::earliest(asked.began, max_age);
-        if max_age.is_some() && Box::pin(self.is_misdated(answer, earliest)).await? {
+        if max_age.is_some() && Box::pin(self.is_misdated(&self.host, answer, earliest)).await? {
             return Ok(Verdict::Outdated);
         }
         let reply = &answer.reply;
@@ -97,18 +108,24 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     }
 
     /// Whether an answer may be from before `earliest`, although its date is not. A node compares
-    /// only dates, since it has to find the latest answer.
-    async fn is_misdated(&self, answer: &Answer, earliest: u64) -> Result<bool, EvalError> {
+    /// only dates, since it has to find the latest answer. `host` has found it.
+    async fn is_misdated(
+        &self,
+        host: &Host,
+        answer: &Answer,
+        earliest: u64,
+    ) -> Result<bool, EvalError> {
         // Those who have waited for a run on this node get its reply, whatever its date.
         if answer.reply.facts.made_at(earliest) < earliest {
             return Ok(true);
         }
-        let Some(record) = self.host.record_or_successor(answer).await? else { return Ok(false) };
+        let Some(record) = host.record_or_successor(answer).await? else { return Ok(false) };
         if record.age(self.host.now()).is_none() {
             self.checked_identity()?.warn_once(FROM_THE_FUTURE);
             return Ok(true);
         }
-        Ok(record.has_real_time() && record.made_at() < earliest)
+        let is_its_own = record.answer() == answer.reply.answer();
+        Ok(is_its_own && record.has_real_time() && record.made_at() < earliest)
     }
 
     /// The digest of the answer to a question, unless it or one that it was made from has been
@@ -158,17 +175,23 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// The reply that a nested call would get, if it is the one that it got before.
     async fn same_answer(&self, used: UsedAnswer, now: u64) -> Result<Option<Reply>, EvalError> {
         let not_before = Terms::earliest(now, used.max_age);
-        let terms =
-            Terms { is_paid: self.is_paid() || used.is_list, not_before, ..Terms::default() };
+        let terms = Terms {
+            is_paid: self.asks_all_members() || used.is_list,
+            not_before,
+            ..Terms::default()
+        };
+        // Another `accept` may lead to another record.
+        let host = used.accept.clone().map(|accept| Box::new(self.host.accept(accept)));
+        let host = host.as_deref().unwrap_or(&self.host);
         let mut found = self.nested_answer(&used, terms).await?;
         if let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer) {
             // The outer reply may have come from a member that has replaced this answer already.
-            let after = self.host.time_after(other).await?;
-            let terms = Terms { not_before: after.unwrap_or(not_before), ..terms };
+            let after = host.time_after(other).await?;
+            let terms = Terms { not_before: not_before.max(after.unwrap_or(0)), ..terms };
             found = self.nested_answer(&used, terms).await?;
         }
         if let Some(found) = found.as_ref().filter(|_| used.max_age.is_some() && now > 0)
-            && self.is_misdated(found, not_before).await?
+            && self.is_misdated(host, found, not_before).await?
         {
             return Ok(None);
         }

@@ -4,6 +4,7 @@ mod accepted;
 mod chosen_files;
 mod clocks;
 mod cutoffs;
+mod expiry;
 mod failures;
 mod faults;
 mod generated;

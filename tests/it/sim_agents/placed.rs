@@ -1,8 +1,10 @@
 //! Calls that are placed on a peer, or wait for a job.
 
+use std::sync::{Arc, OnceLock};
+
 use evalmesh::placement::Place;
 use evalmesh::sim::{self, Agent, Fleet};
-use evalmesh::{Call, Host, ToolError};
+use evalmesh::{Call, Host, Tool, ToolError};
 use futures::StreamExt;
 
 use super::{SECOND, model};
@@ -126,5 +128,93 @@ fn a_run_gets_the_jobs_of_those_who_wait_for_it() {
             one.is_ok() && are_all_answered
         });
         assert!(agent.join().await);
+    });
+}
+
+type Renderer = Tool<u32, Vec<u8>, ToolError>;
+
+fn with_home() -> sim::FleetTest {
+    sim::fleet(3).configure(|_, node| node.jobs(4).shared_jobs(4).home("node-1")).seeds(1)
+}
+
+async fn offer(fleet: &Fleet, node: usize, define: impl Fn(&Host) -> Renderer + Copy + 'static) {
+    fleet.spawn(node, move |host: Host| async move {
+        let _offered = define(&host).offer().await.expect("it succeeds");
+        std::future::pending::<()>().await;
+    });
+    fleet.sleep(10 * SECOND).await;
+}
+
+/// Its key has a variable, an absent file, and the encoding of its result.
+fn renderer(host: &Host, has_credentials: bool, is_observed: bool) -> Renderer {
+    let tool = host.tool("render", 1, move |call: Call, _: u32| async move {
+        assert!(has_credentials, "it runs on the caller");
+        drop((call.env("RENDER_STYLE"), call.exists("style.toml").await?));
+        tokio::time::sleep(SECOND).await;
+        Ok(vec![0; 2000])
+    });
+    if is_observed { tool.observed() } else { tool.pure() }.key(&()).max_age(60 * SECOND)
+}
+
+fn render(fleet: &Fleet, picture: u32, is_observed: bool) -> Agent<bool> {
+    fleet.spawn(0, move |host: Host| async move {
+        renderer(&host, false, is_observed).place(Place::Home).call(&picture).await.is_ok()
+    })
+}
+
+#[test]
+fn a_result_behind_a_list_is_computed_and_renewed_only_by_the_peer() {
+    for is_observed in [false, true] {
+        with_home().run(async |fleet| {
+            offer(&fleet, 1, move |host| renderer(host, true, is_observed)).await;
+            for runs in [10, 20] {
+                for picture in (0..10).chain(0..10) {
+                    assert!(render(&fleet, picture, is_observed).join().await);
+                }
+                assert_eq!(fleet.evaluations("render"), runs);
+                fleet.partition(&[0], &[1, 2]);
+                assert!(render(&fleet, 9, is_observed).join().await, "it is stored");
+                fleet.heal();
+                fleet.sleep(100 * SECOND).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn a_miss_outlasts_a_short_break_from_home_and_a_hit_any() {
+    with_home().run(async |fleet| {
+        offer(&fleet, 1, |host| renderer(host, true, true)).await;
+        fleet.partition(&[0], &[1]);
+        fleet.sleep(SECOND / 2).await;
+        let miss = render(&fleet, 1, true);
+        fleet.sleep(SECOND).await;
+        fleet.heal();
+        assert!(miss.join().await);
+        fleet.crash(1);
+        fleet.sleep(20 * SECOND).await;
+        assert!(render(&fleet, 1, true).join().await);
+        assert!(!render(&fleet, 2, true).join().await);
+    });
+}
+
+#[test]
+fn a_circle_through_named_peers_is_an_error() {
+    with_home().seeds(3).time_limit(120 * SECOND).run(async |fleet| {
+        let ids = [fleet.id(0), fleet.id(1)];
+        let define = move |host: &Host| {
+            let cell = Arc::new(OnceLock::<Renderer>::new());
+            let itself = Arc::clone(&cell);
+            let tool = host.tool("circle", 1, move |call: Call, node: u32| {
+                let other = itself.get().unwrap().place(Place::Node(ids[1 - node as usize]));
+                async move { Ok(call.ask(&other, &(1 - node)).await?.value) }
+            });
+            cell.get_or_init(|| tool.observed().key(&())).clone()
+        };
+        for node in 0..2 {
+            offer(&fleet, node, define).await;
+        }
+        let call = fleet.spawn(0, move |host: Host| async move { define(&host).call(&0).await });
+        assert!(call.join().await.is_err());
     });
 }

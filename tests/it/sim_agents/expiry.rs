@@ -1,0 +1,64 @@
+//! An expired answer stays expired, and its replacement leaves other answers alone.
+
+use evalmesh::request::Accept;
+use evalmesh::tools::Forget;
+use evalmesh::{Call, Host, Tool, ToolError, sim};
+use tokio::time::sleep;
+
+use super::SECOND;
+
+type Paid = Tool<(), u32, ToolError>;
+
+fn price(host: &Host, value: u32) -> Paid {
+    host.tool("price", 1, move |_: Call, ()| async move { Ok(value) }).observed().key(&())
+}
+
+fn quote(host: &Host, price: Paid, fee: u32) -> Paid {
+    let function = move |call: Call, ()| {
+        let price = price.clone();
+        async move { Ok(call.ask(&price, &()).await?.value + fee) }
+    };
+    host.tool("quote", 1, function).observed().key(&())
+}
+
+#[test]
+fn an_inner_answer_expires_although_its_successor_cannot_be_stored() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        let ask = |node, value| {
+            fleet.spawn(node, move |host: Host| async move {
+                let price = price(&host, value).max_age(60 * SECOND);
+                let tool = if node == 0 { quote(&host, price, 0) } else { price };
+                tool.call(&()).await.unwrap().value
+            })
+        };
+        fleet.partition(&[0], &[1]);
+        ask(0, 1).join().await;
+        fleet.sleep(100 * SECOND).await;
+        ask(1, 2).join().await;
+        fleet.heal();
+        fleet.fill_disk(0);
+        fleet.sleep(10 * SECOND).await;
+        assert_eq!(ask(0, 3).join().await, 2);
+    });
+}
+
+#[test]
+fn replacing_a_local_answer_withdraws_only_those_of_its_question() {
+    sim::fleet(2).seeds(1).run(async |fleet| {
+        let session = fleet.spawn(0, async |host: Host| {
+            let ask = async |shop: &str, fee, seconds: u32| {
+                let price = price(&host, 0).key(&shop).accept(Accept::Only([].into()));
+                quote(&host, price, fee).max_age(seconds * SECOND).call(&()).await.unwrap()
+            };
+            ask("a", 1, 60).await;
+            sleep(100 * SECOND).await;
+            ask("b", 2, 60).await;
+            let renewed = ask("a", 3, 60).await;
+            assert_eq!((renewed.value, ask("a", 4, 60).await.value), (3, 3));
+            assert_eq!(ask("b", 5, 60).await.value, 2);
+            host.forget(Forget::Answer(renewed.id.unwrap())).await.unwrap();
+            assert_eq!(ask("a", 6, 1000).await.value, 6);
+        });
+        session.join().await;
+    });
+}
