@@ -154,7 +154,12 @@ impl Node {
                 TrustResponse::Record(record.map(Box::new))
             }
             TrustCall::AcceptedTime(id, accept) => {
-                let record = self.accepted_record(id, or_default(accept)).await?;
+                let accept = or_default(accept);
+                let mut record = self.accepted_record(id, accept.clone()).await?;
+                if record.is_none() {
+                    self.inner.unwritten.until_written().await;
+                    record = self.accepted_record(id, accept).await?;
+                }
                 TrustResponse::Time(record.as_ref().map(AnswerTime::of))
             }
             #[cfg(feature = "net")]

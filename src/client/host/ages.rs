@@ -30,22 +30,21 @@ impl Host {
     /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
     pub(crate) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
         let Some(max_age) = self.settings.max_age else { return Ok(true) };
-        for _ in 0..MAX_POLLS {
-            if let Some(found) = self.answer_time(id).await? {
+        for polls in 0..MAX_POLLS {
+            let found = match self.call_if_known(calls::accepted_time(id, self.accepted())).await? {
+                // The node has waited for its writes, so this one has failed.
+                Some(None) if polls >= MAX_POLLS_FOR_TIME => break,
+                Some(found) => found,
+                // An older node sends the whole record.
+                None => self.record_of(id).await?.as_ref().map(AnswerTime::of),
+            };
+            if let Some(found) = found {
                 let age = Record::age_since(found.made_at, self.now());
                 return Ok(found.answer == answer && age.is_some_and(|age| age <= max_age));
             }
             self.wait_for_record().await?;
         }
         Ok(false)
-    }
-
-    /// An older node sends the whole record for this.
-    async fn answer_time(&self, id: ContentId) -> Result<Option<AnswerTime>, EvalError> {
-        match self.call_if_known(calls::accepted_time(id, self.accepted())).await? {
-            Some(found) => Ok(found),
-            None => Ok(self.record_of(id).await?.as_ref().map(AnswerTime::of)),
-        }
     }
 
     /// Whether this node has an answer to question `id` that is within [`Self::max_age`].

@@ -62,3 +62,16 @@ fn replacing_a_local_answer_withdraws_only_those_of_its_question() {
         session.join().await;
     });
 }
+
+#[test]
+fn a_full_disk_hardly_delays_a_fresh_answer_of_a_peer() {
+    sim::fleet(2).seeds(1).time_limit(3 * SECOND).run(async |fleet| {
+        fleet.fill_disk(0);
+        for (node, value) in [(1, 1), (0, 2)] {
+            let ask = fleet.spawn(node, move |host: Host| async move {
+                price(&host, value).max_age(60 * SECOND).call(&()).await.unwrap().value
+            });
+            assert_eq!(ask.join().await, 1);
+        }
+    });
+}
