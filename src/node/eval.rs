@@ -268,11 +268,7 @@ impl Node {
         let max_depth = max_depth(resolved.request.program.engine);
         let _edge =
             parent.map(|outer| self.inner.waits.add_edge(outer, id, max_depth)).transpose()?;
-        let mut question = CallerQuestion::new(self.next_caller_id(), id, Arc::clone(&resolved));
-        if terms.is_paid && parent.is_some() {
-            // Even a mere lookup then follows a peer's run, and circles are found by its parent.
-            question.request = Some(resolved);
-        }
+        let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
         self.ask_loop(CallerQuestion { is_nested: parent.is_some(), ..question }, terms, miss).await
     }
 

@@ -30,17 +30,14 @@ use crate::node::control::calls;
 use crate::node::streams::random_name;
 use crate::placement::{Place, tool_key};
 use crate::record::RootKind;
-use crate::request::AnswerFrom;
+use crate::request::{AnswerFrom, Class};
 use crate::stream::protocol::{Op, Outcome};
 
 const RAN_AGAIN: &str = "was given to a peer, and has run here as well; a peer finds no files, and \
-    must offer it with the same `max_age`, variables and inner tools, and keeps what only this \
-    node has forgotten";
-const NOT_PLACED: &str = "has run here and not on its peer, which lacks files or variables that \
+    must offer it with the same `max_age`, `accept`, variables and inner tools, and keeps what \
+    only this node has forgotten";
+const NOT_PLACED: &str = "has run here and not on its peer, which would not find the files that \
     earlier runs have read";
-/// When a nested call that is placed first looks for a circle. The pause then doubles.
-const FIRST_CIRCLE_CHECK: Duration = Duration::from_secs(1);
-const MAX_CIRCLE_CHECK_PAUSE: Duration = Duration::from_secs(30);
 
 /// While this exists, members of the fleet can have a tool run here; see [`Tool::offer`].
 #[must_use = "dropping it withdraws the offer"]
@@ -197,11 +194,6 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         if inputs.is_empty() || self.place == Place::Anywhere {
             return Ok(inputs.is_empty());
         }
-        let me = self.host.id().await?;
-        if self.host.record_of(question.id).await?.is_some_and(|it| it.producer == me) {
-            // The peer's result has not fitted the last time.
-            return Ok(false);
-        }
         let nowhere = nowhere(random_name()?);
         let compare = move || {
             inputs.iter().all(|(input, here)| {
@@ -209,20 +201,6 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             })
         };
         self.host.blocking(compare).await
-    }
-
-    /// Ends if the peer's run waits for this caller. Nodes learn who waits for whom only from
-    /// lookups, and a placed call makes none meanwhile.
-    async fn until_circle(&self, asked: &Asked) {
-        let mut pause = FIRST_CIRCLE_CHECK;
-        let is_nested = asked.first.request.options.parent.is_some();
-        while is_nested && self.host.sleep(pause).await {
-            if Box::pin(self.is_in_circle(asked)).await == Ok(true) {
-                return;
-            }
-            pause = (pause * 2).min(MAX_CIRCLE_CHECK_PAUSE);
-        }
-        std::future::pending().await
     }
 
     /// As `shared_answer`, once a peer has computed the result or this node has a free job.
@@ -269,12 +247,15 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                         None
                     }
                     _ if self.place == Place::Anywhere => None,
+                    // An observation outlives an offer that is withdrawn during its run.
+                    error @ EvalError::Failed(_) if self.class == Class::Observed => {
+                        let recorded = Box::pin(self.fetch_placed(asked)).await;
+                        return recorded.ok().flatten().ok_or_else(|| error.into());
+                    }
                     error => return Err(error.into()),
                 },
             },
             () = turn => None,
-            // Here the chain of callers tells whether it is a real one.
-            () = self.until_circle(asked) => None,
         };
         if let Some(origin) = fetched_from.filter(|_| self.class.is_reproducible())
             && let Ok(Some((reply, _, question))) = Box::pin(self.fetch_placed(asked)).await

@@ -4,15 +4,15 @@ use serde::Serialize;
 
 use super::usable::Verdict;
 use super::{Asked, Hit};
-use crate::error::{EvalError, LimitHit};
+use crate::error::EvalError;
 use crate::memo::dependency::Dependency;
 use crate::request::Terms;
 use crate::tools::Tool;
 use crate::tools::question::Answered;
 
 impl<A: Serialize, T, E> Tool<A, T, E> {
-    /// Fetches the reply of a tool that costs nothing. An ordinary lookup would soon run that tool
-    /// in a race with the download, or not ask a member that has yet to announce the reply.
+    /// Fetches the reply from any member. An ordinary lookup of a tool that costs nothing would
+    /// soon run it in a race with the download.
     pub(in crate::tools) async fn fetch_placed(
         &self,
         asked: &Asked,
@@ -49,19 +49,5 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
         let is_usable = self.judge_recent(&answer, asked).await? == Verdict::Usable;
         Ok(is_usable.then(|| Hit { question: old.question.clone(), answer }))
-    }
-
-    /// Waits for a run of this call on any node. Returns whether that run waits for this caller.
-    pub(in crate::tools) async fn is_in_circle(&self, asked: &Asked) -> Result<bool, EvalError> {
-        let terms = Terms { is_paid: true, ..Terms::default() };
-        let (last, found) = self.walk(asked.first.clone(), true, terms).await?;
-        let after = match found {
-            Ok(old) => self.host.time_after(&old).await?,
-            Err(_) => None,
-        };
-        let terms = Terms { not_before: after.unwrap_or(0), ..terms };
-        let found = self.host.lookup_on_terms(last.request, terms).await;
-        // Lower bounds say how a run has ended; see `run::UNCACHEABLE`.
-        Ok(matches!(found, Err(EvalError::Limit(LimitHit::Depth { bound: 2.. }))))
     }
 }

@@ -1,7 +1,5 @@
 //! Calls that are placed on a peer, or wait for a job.
 
-use std::sync::{Arc, OnceLock};
-
 use evalmesh::placement::Place;
 use evalmesh::sim::{self, Agent, Fleet};
 use evalmesh::{Call, Host, Tool, ToolError};
@@ -199,22 +197,13 @@ fn a_miss_outlasts_a_short_break_from_home_and_a_hit_any() {
 }
 
 #[test]
-fn a_circle_through_named_peers_is_an_error() {
-    with_home().seeds(3).time_limit(120 * SECOND).run(async |fleet| {
-        let ids = [fleet.id(0), fleet.id(1)];
-        let define = move |host: &Host| {
-            let cell = Arc::new(OnceLock::<Renderer>::new());
-            let itself = Arc::clone(&cell);
-            let tool = host.tool("circle", 1, move |call: Call, node: u32| {
-                let other = itself.get().unwrap().place(Place::Node(ids[1 - node as usize]));
-                async move { Ok(call.ask(&other, &(1 - node)).await?.value) }
-            });
-            cell.get_or_init(|| tool.observed().key(&())).clone()
-        };
-        for node in 0..2 {
-            offer(&fleet, node, define).await;
-        }
-        let call = fleet.spawn(0, move |host: Host| async move { define(&host).call(&0).await });
-        assert!(call.join().await.is_err());
+fn a_result_arrives_although_the_offer_ends_during_its_run() {
+    with_home().run(async |fleet| {
+        fleet.spawn(1, async |host: Host| {
+            let _offered = renderer(&host, true, true).offer().await.expect("it succeeds");
+            tokio::time::sleep(2 * SECOND).await;
+        });
+        fleet.sleep(3 * SECOND / 2).await;
+        assert!(render(&fleet, 1, true).join().await);
     });
 }

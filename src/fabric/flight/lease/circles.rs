@@ -7,11 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::error::LimitHit;
 use crate::fabric::flight::{Compute, Flight};
 use crate::fabric::{Fabric, FlightId, Step};
 use crate::id::{ContentId, NodeId};
-use crate::limits::MAX_GRAPH_DEPTH;
 use crate::message::{AskId, Extension, MAX_WAITING, SharingMessage};
 use crate::request::Accept;
 
@@ -37,13 +35,6 @@ impl Fabric {
             if let Some(flight) = self.flights.get_mut(&flight_id) {
                 flight.lease.has_stopped_waiting = true;
             }
-            // Those that only look would miss without knowing why, and go on waiting elsewhere.
-            self.resolve_waiters(step, flight_id, |waiter| {
-                let is_nested = waiter.request.as_ref()?.request.options.parent.is_some();
-                let circle = LimitHit::Depth { bound: MAX_GRAPH_DEPTH as u64 };
-                (is_nested && waiter.terms.is_paid && !waiter.accepts_computed())
-                    .then(|| Err(circle.into()))
-            });
             self.advance_flight(step, flight_id);
         }
     }
@@ -85,7 +76,7 @@ impl Fabric {
 
 impl Flight {
     /// The questions whose evaluations on this node have asked this one.
-    pub(super) fn parents(&self) -> impl Iterator<Item = ContentId> {
+    fn parents(&self) -> impl Iterator<Item = ContentId> {
         self.waiters.values().filter_map(|waiter| waiter.request.as_ref()?.request.options.parent)
     }
 }

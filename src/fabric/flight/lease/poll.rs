@@ -210,9 +210,7 @@ impl Fabric {
     fn send_poll(&self, step: &mut Step<'_>, flight_id: FlightId, member: NodeId, ask: AskId) {
         let flight = &self.flights[&flight_id];
         let question = flight.question_id;
-        // A nested call that was placed only looks. It follows so that circles are found.
-        let wants_to_follow = flight.may_be_followed() || flight.parents().next().is_some();
-        let may_follow = wants_to_follow && self.is_source(&flight.accept, member);
+        let may_follow = flight.may_be_followed() && self.is_source(&flight.accept, member);
         if self.has_sharing(member) {
             let message = SharingMessage::Poll { ask, question, may_follow };
             self.send_extension(step, member, Extension::Sharing(message));
