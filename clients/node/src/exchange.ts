@@ -261,7 +261,7 @@ export class Exchange {
       this.question.checkCode();
     });
     if (this.#claim && this.isMemoised) {
-      this.#stopWatching = watchTimers();
+      this.#stopWatching = watchTimers(this.timing);
       this.pauses.start();
     }
     const call = new Call((read) => this.#read(read));
@@ -535,7 +535,7 @@ export class Exchange {
 
   /** The caller of a stream waits only when it has asked for an item. */
   setAwaited(isAwaited: boolean): void {
-    if (isAwaited) this.#parent?.timing.beginWait(this);
+    if (isAwaited) this.#parent?.timing.beginCall(this);
     else this.#parent?.timing.endWait(this);
   }
 

@@ -7,6 +7,7 @@
 import { get } from "node:http";
 
 import { EvalmeshError } from "./errors.js";
+import { unwatched } from "./timeouts.js";
 
 export const SILENCE_MILLIS = 10_000;
 const PROBE_MILLIS = 10_000;
@@ -40,7 +41,7 @@ export function whileAlive<T>(url: string, awaited: Promise<T>): Promise<T> {
       if (!(await probe(url, PROBE_MILLIS))) reject(new Unresponsive(url));
       else if (!isOver) timer.refresh();
     };
-    const timer = setTimeout(() => void check(), SILENCE_MILLIS).unref();
+    const timer = unwatched(() => setTimeout(() => void check(), SILENCE_MILLIS).unref());
     void awaited.then(resolve, reject).finally(() => {
       isOver = true;
       clearTimeout(timer);

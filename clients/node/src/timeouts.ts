@@ -3,10 +3,11 @@
  *
  * JavaScript cannot cancel a call. One that has timed out may still end before its tool does, and
  * would then seem to have been used. Libraries build timeouts in many ways, but each needs a timer
- * to wake the tool while the call is open, or to abort a signal that the tool reads afterwards.
+ * to fire while the call is open. So any timer of the run counts, if one of its calls was slow.
  */
 
 import { createHook, executionAsyncResource } from "node:async_hooks";
+import { getEventListeners } from "node:events";
 import { inspect } from "node:util";
 import v8 from "node:v8";
 
@@ -17,22 +18,31 @@ import { current, running } from "./variants.js";
 export class Timing {
   /** Whether one of its calls was no quick hit on its own node. */
   #hasSlowCall = false;
-  /** It may only have slept. */
-  wasWoken = false;
+  /** Whether a timer has fired during a call. The run may only have slept. */
+  #hasTimerFired = false;
+  /** The signals that it has read, as every API does before it listens to one. */
+  readonly signals = new WeakSet();
+  /** The listeners that it has added to signals, other than through Node's own APIs. */
+  readonly listeners = new WeakSet();
   /** A race was decided without the call, or a timer has led to a rejection or an abort. */
   hasTimedOut = false;
   /** What it waits for, oldest first, each with the number of timers' turns before that began. */
   readonly #waits = new Map<object, number>();
   #endedWaits = 0;
-  /** The number of timers' turns before its first wait. */
-  #firstWait = Infinity;
+  /** Those waits that are for tools. */
+  readonly #calls = new Set<object>();
 
   beginWait(awaited: object): void {
     this.#waits.set(awaited, turns);
-    this.#firstWait = Math.min(this.#firstWait, turns);
+  }
+
+  beginCall(call: object): void {
+    this.beginWait(call);
+    this.#calls.add(call);
   }
 
   endWait(awaited: object): void {
+    this.#calls.delete(awaited);
     if (this.#waits.delete(awaited)) this.#endedWaits += 1;
   }
 
@@ -45,9 +55,15 @@ export class Timing {
     };
   }
 
-  /** It has read a signal that a timer aborted in that turn. */
-  noteAbort(turn: number): void {
-    this.hasTimedOut ||= this.#firstWait < turn;
+  /** The present timer is its own, or wakes it. */
+  noteTimer(): void {
+    this.#hasTimerFired ||= this.wasCalling();
+  }
+
+  /** It has read a signal that a timer has aborted. An earlier call may have used up the time. */
+  noteAbort(wasDuringCall: boolean): void {
+    this.#hasTimerFired = true;
+    this.hasTimedOut ||= wasDuringCall;
   }
 
   noteCall(origin: string | undefined, millis: number): void {
@@ -61,8 +77,14 @@ export class Timing {
     return oldest < turns;
   }
 
+  /** As `wasWaiting`, but not for a read. */
+  wasCalling(): boolean {
+    const [oldest] = this.#calls;
+    return oldest !== undefined && (this.#waits.get(oldest) ?? turns) < turns;
+  }
+
   get mayHaveTimedOut(): boolean {
-    return this.hasTimedOut || (this.wasWoken && this.#hasSlowCall);
+    return this.hasTimedOut || (this.#hasTimerFired && this.#hasSlowCall);
   }
 }
 
@@ -75,7 +97,11 @@ const MAX_HIT_MILLIS = 100;
 
 /** The callbacks to which timers have left their work. */
 const deferred = new WeakSet();
-let watchers = 0;
+/** The timers that runs have set, and where. */
+const timers = new WeakMap<object, { timing: Timing; stack?: unknown }>();
+const watched = new Set<Timing>();
+/** Grows whenever a promise is made or settled, or a callback is scheduled. */
+let activity = 0;
 let stopHook: (() => void) | undefined;
 /** Whether the present code is a timer's, or reacts to a promise that this has settled. */
 let isTurnOfTimer = false;
@@ -83,8 +109,8 @@ let turns = 0;
 let hasWrapped = false;
 
 /** Looks for timeouts until the result is called. The hook costs a little for each promise. */
-export function watchTimers(): () => void {
-  if (watchers++ === 0) {
+export function watchTimers(timing: Timing): () => void {
+  if (watched.size === 0) {
     if (!hasWrapped) {
       hasWrapped = true;
       wrapRaces();
@@ -101,16 +127,17 @@ export function watchTimers(): () => void {
       // Other runtimes lack it. There, only a call that outlasts its tool is noticed.
     }
   }
+  watched.add(timing);
   return () => {
-    if (--watchers === 0) stopHook?.();
+    if (watched.delete(timing) && watched.size === 0) stopHook?.();
   };
 }
 
 export function warnOfTimer(tool: string, isForReplay: boolean): void {
   const fate = isForReplay ? "kept only for replays" : "not cached";
   warnOnce(
-    `this result of \`${tool}\` is ${fate}, because a timer woke it or aborted its signal, ` +
-      "or a race ended, during a nested call, as in a timeout; " +
+    `this result of \`${tool}\` is ${fate}, because a timer fired ` +
+      "or a race ended during a nested call, as in a timeout; " +
       "if it only sleeps or limits a rate, do that in the inner tool",
   );
 }
@@ -120,17 +147,34 @@ export function unwatched<T>(work: () => T): T {
   return current.run(undefined, work);
 }
 
-function isInTimer(): boolean {
-  const resource = executionAsyncResource();
-  return resource.constructor?.name === "Timeout" || deferred.has(resource);
-}
-
 function onInit(_id: number, type: string, _trigger: number, resource: object): void {
+  activity += 1;
   if (type === "Immediate" && isTurnOfTimer) deferred.add(resource);
+  const timing = type === "Timeout" && running()?.timing;
+  if (!timing) return;
+  const timer = { timing };
+  Error.captureStackTrace(timer, onInit);
+  timers.set(resource, timer);
 }
 
 function beforeCallback(): void {
-  if (isTurnOfTimer || !isInTimer()) return;
+  const resource = executionAsyncResource();
+  if (resource.constructor?.name !== "Timeout" && !deferred.has(resource)) return;
+  if (!isTurnOfTimer) beginTurn();
+  const timer = timers.get(resource);
+  if (timer?.timing.wasCalling() && !isOfRuntime(String(timer.stack))) timer.timing.noteTimer();
+}
+
+/** Whether Node itself has set a timer or listener. That counts only if it wakes a run. */
+function isOfRuntime(stack: string): boolean {
+  const frames = stack.split("\n").slice(1);
+  // Another copy of this package adds a frame of its own.
+  const passesOn = /node:(internal\/)?(async_hooks|timers|event_target)|\blisten .*timeouts\./;
+  const setter = frames.find((it) => !passesOn.test(it));
+  return /[( ]node:|node_modules.undici/.test(setter ?? "");
+}
+
+function beginTurn(): void {
   isTurnOfTimer = true;
   turns += 1;
   // A tick that a microtask adds comes after all microtasks.
@@ -138,10 +182,11 @@ function beforeCallback(): void {
 }
 
 function onSettled(promise: Promise<unknown>): void {
+  activity += 1;
   if (!isTurnOfTimer) return;
   const timing = running()?.timing;
   if (!timing?.wasWaiting()) return;
-  timing.wasWoken = true;
+  timing.noteTimer();
   // The hook comes before the promise has its state.
   queueMicrotask(() => (timing.hasTimedOut ||= isRejected(promise)));
 }
@@ -152,33 +197,50 @@ function isRejected(promise: Promise<unknown>): boolean {
   return /^[^{]*\{\s*<rejected>/.test(text);
 }
 
-/** An abort counts only when it is read, since the signal of a finished request expires too. */
+/** The signal of a finished request expires too, but that starts no work and nobody reads it. */
 function wrapSignals(): void {
-  const turnOfAbort = new WeakMap<object, number>();
+  const aborts = new WeakMap<object, { turn: number; calling: Timing[] }>();
+  const dispatch = (method: () => unknown, signal: object, args: unknown[]): unknown => {
+    if (!isTurnOfTimer) return Reflect.apply(method, signal, args);
+    const calling = [...watched].filter((it) => it.wasCalling());
+    aborts.set(signal, { turn: turns, calling });
+    const listeners = getEventListeners(signal as AbortSignal, "abort");
+    const before = activity;
+    const result: unknown = Reflect.apply(method, signal, args);
+    for (const timing of calling) {
+      const hasStartedWork = activity > before && timing.signals.has(signal);
+      if (hasStartedWork || listeners.some((it) => timing.listeners.has(it))) timing.noteTimer();
+    }
+    return result;
+  };
+  const read = (method: () => unknown, signal: object, args: unknown[]): unknown => {
+    const timing = running()?.timing;
+    timing?.signals.add(signal);
+    const abort = aborts.get(signal);
+    // Listeners that were left behind read it at once.
+    if (abort && !(isTurnOfTimer && abort.turn === turns)) {
+      timing?.noteAbort(abort.calling.includes(timing));
+    }
+    return Reflect.apply(method, signal, args);
+  };
+  const listen = (method: () => unknown, signal: object, args: unknown[]): unknown => {
+    const timing = running()?.timing;
+    if (timing && args[1] instanceof Object) {
+      const site: { stack?: unknown } = {};
+      Error.captureStackTrace(site, listen);
+      if (!isOfRuntime(String(site.stack))) timing.listeners.add(args[1]);
+    }
+    return Reflect.apply(method, signal, args);
+  };
+  const methods = { dispatchEvent: dispatch, throwIfAborted: read, addEventListener: listen };
   const { prototype } = AbortSignal;
-  const spy = (original: unknown, note: (signal: object) => void) =>
-    new Proxy(original as () => unknown, {
-      apply(method, signal: object, args): unknown {
-        note(signal);
-        return Reflect.apply(method, signal, args);
-      },
-    });
-  const onAbort = (signal: object): void => {
-    if (isTurnOfTimer) turnOfAbort.set(signal, turns);
-  };
-  const onRead = (signal: object): void => {
-    const turn = turnOfAbort.get(signal);
-    // Listeners that were left behind read it at once. `onSettled` sees those that wake the tool.
-    if (turn === undefined || (isTurnOfTimer && turn === turns)) return;
-    running()?.timing.noteAbort(turn);
-  };
-  for (const [name, note] of Object.entries({ dispatchEvent: onAbort, throwIfAborted: onRead })) {
-    const method: unknown = Reflect.get(prototype, name);
-    if (method) Reflect.set(prototype, name, spy(method, note));
+  for (const [name, apply] of Object.entries(methods)) {
+    const method = Reflect.get(prototype, name) as (() => unknown) | undefined;
+    if (method) Reflect.set(prototype, name, new Proxy(method, { apply }));
   }
   for (const name of ["aborted", "reason"]) {
     const get = Reflect.getOwnPropertyDescriptor(prototype, name)?.get;
-    if (get) Reflect.defineProperty(prototype, name, { get: spy(get, onRead) });
+    if (get) Reflect.defineProperty(prototype, name, { get: new Proxy(get, { apply: read }) });
   }
 }
 

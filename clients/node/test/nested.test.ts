@@ -2,7 +2,7 @@ import { deepEqual, equal, match, notEqual, rejects } from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
-import { Readable } from "node:stream";
+import { Readable, addAbortSignal } from "node:stream";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
@@ -234,7 +234,7 @@ test("a timeout is not cached, although its call ends before the tool", async ()
     for (let runs = 0; runs < 100 && !id; runs++) ({ id } = await outer.answer());
     notEqual(id, null);
   }
-  match(String(await warnings()), /a timer woke it/);
+  match(String(await warnings()), /a timer fired/);
 });
 
 test("the sleeps of inner tools, and those between calls or items, are no timeouts", async () => {
@@ -277,31 +277,61 @@ test("a race that an abort has won is not cached", async () => {
   match(String(await warnings()), /a race ended/);
 });
 
-test("a signal that expires during a call counts only if it is read", async () => {
-  const uses: Record<string, (call: () => Promise<void>, signal: AbortSignal) => Promise<unknown>> =
-    {
-      map: (call, signal) => Readable.from([1, 2]).map(call, { signal }).toArray(),
-      check: (call, signal) => call().then(() => signal.throwIfAborted()),
-      request: async (call, signal) => {
-        await (await fetch("data:,text", { signal })).text();
-        await Readable.from([1, 2]).map(call).toArray();
-      },
-    };
-  for (const [key, use] of Object.entries(uses)) {
+type Use = (call: () => Promise<void>) => Promise<unknown>;
+
+async function* resultOf(call: () => Promise<void>): AsyncGenerator<string> {
+  await call();
+  yield "answer";
+}
+
+const USES_OF_TIMERS: Record<string, Use> = {
+  map: (call) =>
+    Readable.from([1, 2])
+      .map(call, { signal: AbortSignal.timeout(50) })
+      .toArray(),
+  check: (call) => {
+    const signal = AbortSignal.timeout(1);
+    return call().then(() => signal.throwIfAborted());
+  },
+  listener: (call) =>
+    addAbortSignal(AbortSignal.timeout(1), Readable.from(resultOf(call))).toArray(),
+  destroy: (call) => {
+    const stream = Readable.from(resultOf(call));
+    globalThis.setTimeout(() => stream.destroy(new Error("too slow")), 1);
+    return stream.toArray();
+  },
+  flag: (call) => {
+    globalThis.setTimeout(() => ran.push("late"), 1).unref();
+    return call();
+  },
+  onabort: (call) => {
+    AbortSignal.timeout(1).onabort = () => ran.push("late");
+    return call();
+  },
+  "finished request": async (call) => {
+    await (await fetch("data:,text", { signal: AbortSignal.timeout(100) })).text();
+    await call();
+  },
+};
+
+test("any timer counts during a slow call, except that of a finished request", async () => {
+  for (const [key, use] of Object.entries(USES_OF_TIMERS)) {
     const options = { observed: true, version: 1, key };
-    const slow = tool(`outlasts ${key}`, () => setTimeout(20), options);
-    const using = async () => {
-      const controller = new AbortController();
-      const call = () => {
-        globalThis.setTimeout(() => controller.abort(), 1);
-        return slow();
-      };
-      await use(call, controller.signal).catch(() => undefined);
-    };
-    const { id } = await tool(`signal for ${key}`, using, options).answer();
-    equal(id !== null, key === "request", key);
+    const slow = tool(`outlasts ${key}`, () => setTimeout(150), options);
+    const using = () => use(() => slow()).catch(() => undefined);
+    const { id } = await tool(`timer for ${key}`, using, options).answer();
+    equal(id !== null, key === "finished request", key);
   }
-  match(String(await warnings()), /aborted its signal/);
+  match(String(await warnings()), /a timer fired/);
+});
+
+test("a tool without nested calls may abort its own signal", async () => {
+  const polling = async (call: Call) => {
+    await call.exists("file");
+    const signal = AbortSignal.timeout(1);
+    while (!signal.aborted) await setTimeout(5);
+  };
+  notEqual((await tool("polls", polling, { observed: true, version: 1 }).answer()).id, null);
 });
 
 test("work that outlives its tool belongs to the one around that", async () => {

@@ -3,11 +3,14 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import contextvars
 import datetime
 import inspect
 import multiprocessing.pool
+import pickle
 import sys
 import threading
+import time
 from pathlib import Path
 
 import joblib
@@ -120,15 +123,12 @@ def test_a_timeout_counts_although_its_call_ends(how):
         may_end.set()
         thread.join()
 
-    if how == "sleep":
-        assert asyncio.run(falls_back.answer()).id
-    else:
-        with pytest.warns(match="expired during a nested call"):
-            assert asyncio.run(falls_back.answer()).id is None
+    with pytest.warns(match="a timer fired" if how == "sleep" else "expired during a nested call"):
+        assert asyncio.run(falls_back.answer()).id is None
 
 
 @pytest.mark.parametrize("how", ["fails", "cancels", "task", "future", "as_completed", "joblib"])
-def test_a_timeout_is_known_by_what_it_does(how):
+def test_the_timeouts_of_libraries_and_races_count(how):
     has_begun, may_end, has_ended = threading.Event(), threading.Event(), threading.Event()
 
     @tool(observed=True, version=1, key=how, name=f"late for {how}")
@@ -170,11 +170,103 @@ def test_a_timeout_is_known_by_what_it_does(how):
         may_end.set()
         has_ended.wait()
 
-    with pytest.warns(match="has not ended in time|expired during a nested call"):
+    is_certain = how in ("fails", "cancels", "joblib")
+    with pytest.warns(match="has not ended in time|expired" if is_certain else "a timer fired"):
         assert asyncio.run(goes_on.answer()).id is None
 
 
-def test_pauses_and_timeouts_that_do_not_expire_are_cached():
+@pytest.mark.parametrize("how", ["flag", "foreign task", "no budget", "sleep", "pool", "daemon"])
+def test_any_timer_counts_until_the_calls_are_quick(how):
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    @tool(observed=True, version=1, key=how, name=f"held for {how}")
+    def held():
+        has_begun.set()
+        may_end.wait()
+
+    @tool(observed=True, version=1, key=how, name=f"waits with {how}")
+    async def waits():
+        loop = asyncio.get_running_loop()
+        call = loop.run_in_executor(None, held)
+        has_begun.wait()
+        if how == "flag":
+            flag = asyncio.Event()
+            loop.call_later(0.001, flag.set)
+            await flag.wait()
+        elif how == "foreign task":
+            deadline = contextvars.Context().run(loop.create_task, asyncio.sleep(0.001))
+            await asyncio.wait([call, deadline], return_when=asyncio.FIRST_COMPLETED)
+        elif how == "no budget" and not may_end.is_set():
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(asyncio.shield(call), 0)
+        elif how == "sleep":
+            time.sleep(0.001)  # noqa: ASYNC251 (the call is in another thread)
+        elif how == "pool":
+            await asyncio.to_thread(time.sleep, 0.001)
+        elif how == "daemon":
+            timer = threading.Timer(0.001, int)
+            timer.daemon = True
+            timer.start()
+            timer.join()
+        may_end.set()
+        await call
+
+    with pytest.warns(match="expired" if how == "no budget" else "a timer fired"):
+        assert asyncio.run(waits.answer()).id is None
+    # On a busy machine, a hit may be slow too.
+    assert any(asyncio.run(waits.answer()).id for _ in range(100))
+
+
+def test_on_a_tape_only_a_replay_uses_what_may_be_a_fallback():
+    has_begun, may_end = asyncio.Event(), asyncio.Event()
+
+    @tool(observed=True, version=1, key=None, tape="tape")
+    async def taped_search():
+        has_begun.set()
+        await may_end.wait()
+
+    @tool(version=1, key=None, tape="tape")
+    async def taped_agent():
+        call, is_late = asyncio.ensure_future(taped_search()), not may_end.is_set()
+        if is_late:
+            await has_begun.wait()
+            await asyncio.sleep(0.001)
+        may_end.set()
+        await call
+        return "fallback" if is_late else "answer"
+
+    both = [taped_agent, taped_agent.options(policy="replay")]
+    with pytest.warns(match="kept only for replays"):
+        assert [asyncio.run(it()) for it in both] == ["fallback"] * 2
+    assert [asyncio.run(it()) for it in both] == ["answer"] * 2
+
+
+def test_sleeps_between_calls_or_items_are_cached():
+    @tool(observed=True, version=1)
+    async def naps():
+        yield await asyncio.sleep(0.001)
+
+    @tool(observed=True, version=1, key=None)
+    async def rests():
+        for _ in range(2):
+            async for _ in naps():
+                await asyncio.sleep(0.001)
+            await asyncio.sleep(0.001)
+
+    assert asyncio.run(rests.answer()).id
+
+
+def test_the_wrapped_sleep_passes_for_the_builtin():
+    def define(sleep):
+        return tool(pure=True, name="dozes")(lambda: sleep(0))
+
+    define(inspect.unwrap(time.sleep))()
+    assert define(time.sleep).answer().origin != "computed"
+    assert pickle.loads(pickle.dumps(time.sleep)) is time.sleep
+    type("Clock", (), {"sleep": time.sleep})().sleep(0)
+
+
+def test_pools_and_timeouts_that_do_not_expire_are_cached():
     may_end = asyncio.Event()
     double = tool(observed=True, version=1, name="double")(lambda it: 2 * it)
 
@@ -182,16 +274,15 @@ def test_pauses_and_timeouts_that_do_not_expire_are_cached():
     async def step(number):
         if number is None:
             await may_end.wait()
+        await asyncio.sleep(0.01)
 
     async def job(number):
-        await asyncio.sleep(0.01)
         await (step(number) if number % 2 else asyncio.to_thread(double, number))
-        await asyncio.sleep(0.01)
 
     @tool(observed=True, version=1, key=None)
     async def patient():
         held = gen.with_timeout(datetime.timedelta(seconds=600), step(None))
-        await asyncio.gather(job(0), asyncio.sleep(0.01), gen.sleep(0.01))
+        await asyncio.gather(job(0), job(7))
         for it in asyncio.as_completed([job(1), job(2)]):
             await it
         left = {asyncio.create_task(job(it)) for it in range(3, 7)}

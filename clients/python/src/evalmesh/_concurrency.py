@@ -14,17 +14,11 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from typing import Any
 
-from . import _http, _runs
+from . import _http, _runs, _timers
 from ._errors import Error, warn_once
 from ._pending import Pending
 from ._wrapping import Methods, Wrapping
 
-# The packages whose timers end a wait. Other timers are judged by what they do.
-_WITH_TIMEOUTS = {"asyncio", "_asyncio", "anyio", "async_timeout"}
-# What the timer of `asyncio.sleep` calls.
-_END_OF_SLEEP = "_set_result_unless_cancelled"
-# The callbacks with which `asyncio.wait` and `asyncio.as_completed` learn who is first.
-_END_OF_RACE = {"_on_completion", "_handle_completion"}
 # The `id` of a `ThreadPool`, once for each task that it is running for a tool.
 _busy_pools: list[int] = []
 # The pools whose threads a run may have started.
@@ -193,6 +187,8 @@ def _work_for(remote_run: _RemoteRun, task: Any, /, *args: Any, **kwargs: Any) -
         _remote_run = None
         if run and (why := run.pending.why_not_cached()):
             _leave_uncached(remote_run, why)
+        elif run and run.pending.may_have_timed_out():
+            _leave_uncached(remote_run, "a timer fired during a nested call of one of its workers")
         elif run and run.pending.calls:
             _leave_uncached(remote_run, "one of its workers has dropped a nested call")
 
@@ -244,6 +240,8 @@ class _Task(Future[Any]):
 def _note_timeout() -> None:
     if run := _runs.caller():
         run.pending.note_timeout()
+    elif run := _runs.possible_caller():
+        run.pending.note_timer()
 
 
 def _wait(wait: Any, event: Any, timeout: float | None = None) -> Any:
@@ -290,65 +288,6 @@ def _join_process(join: Any, process: Any, timeout: float | None = None) -> None
         _note_timeout_for_process()
 
 
-def _set_timer(set_timer: Any, loop: Any, /, *args: Any, **kwargs: Any) -> Any:
-    if len(args) < 2 or not _runs.caller():
-        return set_timer(loop, *args, **kwargs)
-
-    def expire(*arguments: Any) -> None:
-        callback, run = args[1], _runs.caller()
-        if _is_timeout(callback):
-            _note_timeout()
-        if not run or not run.pending.calls:
-            callback(*arguments)
-            return
-        with _watching_futures(loop, run.pending):
-            callback(*arguments)
-
-    return set_timer(loop, args[0], expire, *args[2:], **kwargs)
-
-
-@contextlib.contextmanager
-def _watching_futures(loop: Any, pending: Pending) -> Iterator[None]:
-    """Notes a timeout if the present timer fails a future, cancels one, or decides a race.
-
-    Futures are native and cannot be wrapped, but one that ends schedules its callbacks.
-    """
-    import asyncio
-
-    call_soon, was_replaced = loop.call_soon, "call_soon" in vars(loop)
-
-    def schedule(callback: Any, *args: Any, **kwargs: Any) -> Any:
-        handle = call_soon(callback, *args, **kwargs)
-        if not args or not isinstance(future := args[0], asyncio.Future):
-            return handle
-        task = getattr(callback, "__self__", None)
-        # `exception()` would silence the report of one that nobody retrieves.
-        if future.cancelled() or future._exception is not None or _ends_race(callback):
-            pending.note_timeout()
-        elif isinstance(task, asyncio.Task) and any(
-            _ends_race(it) for it, _ in task._callbacks or ()
-        ):
-            call_soon(after_waking, task)
-        return handle
-
-    def after_waking(task: Any) -> None:
-        # A deadline ends with its sleep. A retry goes on, and a job that pauses has made its call.
-        if task.done() and task not in pending.workers:
-            pending.note_timeout()
-
-    loop.call_soon = schedule
-    try:
-        yield
-    finally:
-        del loop.call_soon
-        if was_replaced:
-            loop.call_soon = call_soon
-
-
-def _ends_race(callback: Any) -> bool:
-    return getattr(callback, "__name__", "") in _END_OF_RACE
-
-
 def end_with_loop(call: Any) -> None:
     """A task that is left on a closed loop never ends, and others would wait for its claim."""
     import asyncio
@@ -362,12 +301,7 @@ def _close_loop(close: Any, loop: Any) -> None:
         call.withdraw()
 
 
-def _is_timeout(callback: Any) -> bool:
-    owner = type(callback.__self__) if hasattr(callback, "__self__") else callback
-    package = str(getattr(owner, "__module__", "")).partition(".")[0]
-    return package in _WITH_TIMEOUTS and getattr(callback, "__name__", "") != _END_OF_SLEEP
-
-
+_OF_LOOPS: dict[str, Any] = {"call_soon": _timers.call_soon, "close": _close_loop}
 _METHODS: Methods = {
     ("threading", "Thread"): {"start": _start_thread, "join": _join},
     ("threading", "Condition"): {"wait": _wait_for_condition},
@@ -385,9 +319,10 @@ _METHODS: Methods = {
     ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result},
     ("multiprocessing.process", "BaseProcess"): {"start": _start_process, "join": _join_process},
     ("multiprocessing.connection", "Connection"): {"poll": _poll},
-    ("asyncio", "BaseEventLoop"): {"call_at": _set_timer, "close": _close_loop},
-    ("uvloop", "Loop"): {"call_later": _set_timer, "close": _close_loop},
+    ("asyncio", "BaseEventLoop"): {"call_at": _timers.set_timer, **_OF_LOOPS},
+    ("uvloop", "Loop"): {"call_later": _timers.set_timer, **_OF_LOOPS},
 }
 
 # At once, because a program may bind `pool.submit` before its first call.
 Wrapping(_METHODS).install()
+_timers.wrap_sleep()

@@ -30,7 +30,7 @@ from ._definition import Answer, Definition, Misfit
 from ._delivered import Delivered
 from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
 from ._http import Connection, finish
-from ._pending import Pending
+from ._pending import DOUBT, Pending
 from ._values import to_json
 
 if TYPE_CHECKING:
@@ -40,6 +40,10 @@ if TYPE_CHECKING:
 _RUN = os.urandom(8).hex()
 _FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew"
 _SETS = "after {} has changed, so its answer is not reused; pass the value as an argument"
+_TIMER = (
+    "a timer fired or a wait was cut short during a nested call, as in a timeout; if it only "
+    "sleeps or limits a rate, do that in the inner tool"
+)
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
 
 
@@ -55,6 +59,7 @@ class Exchange:
     _is_former = False
     # Whether this side has abandoned the claim, while the node is still there.
     _has_given_up = False
+    _lookup_seconds = 0.0
     pauses: _pauses.Pauses
     _watch: _resume.Watch | None = None
     _made: _nested.Made | None = None
@@ -97,7 +102,8 @@ class Exchange:
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
             self._parent._has_children = True
-            self._parent.pending.add_call(self)
+            self._parent.pending.calls.add(self)
+            self.set_awaited(True)
         self.answer: Answer[Any] | None = None
         self._response: Connection | None = None
         self._claim: tuple[_http.Address, str] | None = None
@@ -127,7 +133,8 @@ class Exchange:
             for name in self._made.changed_since(self._parent._made):
                 self._parent.tool.warn_about(self.tool, _SETS.format(name))
         if self._parent:
-            self._parent.pending.calls.discard(self)
+            origin = self.answer.origin if self.answer else None
+            self._parent.pending.end_call(self, origin, self._lookup_seconds)
         # A connection that the function has opened keeps this call, but must not keep a sample.
         if not sys.is_finalizing():
             self.tool, self._variant = self.tool.unregistered(), None
@@ -137,6 +144,10 @@ class Exchange:
         while parent := stack[-1]._parent:
             stack.append(parent)
         return stack
+
+    def set_awaited(self, is_awaited: bool) -> None:
+        if self._parent:
+            self._parent.pending.set_awaited(self, is_awaited)
 
     def permit(self) -> contextlib.AbstractAsyncContextManager[None]:
         return _permits.permit(self._parent)
@@ -235,6 +246,14 @@ class Exchange:
 
     async def look_up(self) -> list[Any]:
         """Returns a cached item. Without one, `answer` is set, or else the function must run."""
+        self.set_awaited(True)
+        began = _pauses.now()
+        items = await self._look_up_or_claim()
+        self._lookup_seconds += _pauses.now() - began
+        self.set_awaited(not items)
+        return items
+
+    async def _look_up_or_claim(self) -> list[Any]:
         if self._parent:
             await self._parent._depend_on_call(self)
         try:
@@ -363,7 +382,12 @@ class Exchange:
         else:
             import asyncio
 
-            await asyncio.sleep(seconds)
+            # The timer of `asyncio.sleep` would count as one of the calling tool.
+            is_over = asyncio.Event()
+            asyncio.get_running_loop().call_later(
+                seconds, is_over.set, context=contextvars.Context()
+            )
+            await is_over.wait()
 
     def _answer_of(self, end: dict[str, Any]) -> Answer[Any]:
         if "failure" in end:
@@ -527,8 +551,16 @@ class Exchange:
     async def _check_pending(self) -> None:
         has_open_calls = bool(self.pending.calls)
         why = self.pending.why_not_cached()
-        if not self.is_memoised or not (why or has_open_calls):
+        if not self.is_memoised or not (why or has_open_calls or self.pending.may_have_timed_out()):
             return
+        if not why and not has_open_calls:
+            why = _TIMER
+            # A tool that only sleeps is cached by its next run. A tape may have no next.
+            if self._is_taped() and not self._is_volatile:
+                name = self.tool.name
+                warn_once(f"the result of `{name}` is kept only for replays, because {why}")
+                await self._track_variable(DOUBT, self._blocking)
+                return
         # A call that has failed or was cancelled is a reason that the tool knows itself.
         if why and not self._is_volatile:
             warn_once(f"the result of `{self.tool.name}` is not cached, because {why}")

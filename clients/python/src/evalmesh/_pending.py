@@ -3,12 +3,14 @@
 Its result then depends on timing, as a fallback does, and must not be cached.
 """
 
-import contextlib
-import sys
 import threading
-import weakref
 from concurrent.futures import Future
 from typing import Any
+
+# The variable that marks an entry of a tape as one for replays only.
+DOUBT = "a nested call may have timed out"
+# A hit that takes longer has waited, as for the run of another caller.
+_MAX_HIT_SECONDS = 0.1
 
 
 class Pending:
@@ -19,8 +21,8 @@ class Pending:
         """Its tasks in pools that have not ended, each with the thread that has submitted it."""
         self.polled: set[Future[Any]] = set()
         """Those that it has asked whether they are done. Others may only log, for example."""
-        self.workers: weakref.WeakSet[Any] = weakref.WeakSet()
-        """Its asyncio tasks that have called a tool or used a pool, and so are no deadlines."""
+        self.awaited: dict[object, int] = {}
+        """The calls that are at work, each with its thread. A stream rests between its items."""
         self.has_used_processes = False
         """Whether it has given work to other processes, whose calls only the node knows."""
         self.doubt: str | None = None
@@ -28,13 +30,22 @@ class Pending:
         # Only the thread that has waited can end a wait. A callback may look at the outcome too.
         self._waits: set[tuple[object, int]] = set()
         self._has_timed_out = False
+        self._has_timer_fired = False
+        self._has_slow_call = False
 
-    def add_call(self, call: object) -> None:
-        self.calls.add(call)
-        self._note_worker()
+    def set_awaited(self, call: object, is_awaited: bool) -> None:
+        if is_awaited:
+            self.awaited[call] = threading.get_ident()
+        else:
+            self.awaited.pop(call, None)
+
+    def end_call(self, call: object, origin: str | None, lookup_seconds: float) -> None:
+        if origin not in ("memory", "disk") or lookup_seconds > _MAX_HIT_SECONDS:
+            self._has_slow_call = True
+        self.set_awaited(call, False)
+        self.calls.discard(call)
 
     def add_task(self, task: Future[Any]) -> None:
-        self._note_worker()
         self._tasks[task] = threading.get_ident()
         task.add_done_callback(self._tasks.pop)
 
@@ -43,6 +54,11 @@ class Pending:
 
     def end_wait(self, task: object) -> None:
         self._waits.discard((task, threading.get_ident()))
+
+    def note_timer(self) -> None:
+        """A timer has fired, or a wait has ended as if by one. The run may only have slept."""
+        if self.awaited:
+            self._has_timer_fired = True
 
     def note_timeout(self) -> None:
         """Some wait has run out. It may have been for any call, or for any task of this thread."""
@@ -64,9 +80,5 @@ class Pending:
             return "one of its timeouts expired during a nested call"
         return self.doubt
 
-    def _note_worker(self) -> None:
-        # Importing asyncio is slow. Outside an event loop, it raises.
-        if current_task := getattr(sys.modules.get("asyncio"), "current_task", None):
-            with contextlib.suppress(RuntimeError):
-                if task := current_task():
-                    self.workers.add(task)
+    def may_have_timed_out(self) -> bool:
+        return self._has_timer_fired and self._has_slow_call

@@ -117,11 +117,13 @@ class Producing:
         """While the consumer has an item."""
         self._paused_at = now()
         self._exchange.pauses.set_paused(True)
+        self._exchange.set_awaited(False)
         try:
             yield
         finally:
             self._paused_at = None
             self._exchange.pauses.set_paused(False)
+            self._exchange.set_awaited(True)
 
     def __enter__(self) -> None:
         # Nobody waits for the runs of other policies.

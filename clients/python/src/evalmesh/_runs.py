@@ -150,7 +150,7 @@ def announce_call() -> Callable[[], None]:
     if not (run := running()):
         return lambda: None
     token = object()
-    run.pending.add_call(token)
+    run.pending.calls.add(token)
     return lambda: run.pending.calls.discard(token) if running() is run else None
 
 
