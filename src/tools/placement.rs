@@ -249,7 +249,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     _ if self.place == Place::Anywhere => None,
                     // An observation outlives an offer that is withdrawn during its run.
                     error @ EvalError::Failed(_) if self.class == Class::Observed => {
-                        let recorded = Box::pin(self.fetch_placed(asked)).await;
+                        let recorded = Box::pin(self.await_placed(asked)).await;
                         return recorded.ok().flatten().ok_or_else(|| error.into());
                     }
                     error => return Err(error.into()),

@@ -281,6 +281,8 @@ impl<'a> World<'a> {
         if has_run {
             self.scan_soon();
             if self.machines[node].needs_node() {
+                // Or the end of a doze would set the clock of the new node back.
+                self.note_work();
                 self.start(node);
             }
         }

@@ -28,6 +28,14 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(self.renewed_by_peer(&hit, asked).await?.map(Hit::answered))
     }
 
+    /// The reply of an observation, which may still be under way.
+    pub(in crate::tools) async fn await_placed(
+        &self,
+        asked: &Asked,
+    ) -> Result<Option<Answered>, EvalError> {
+        Ok(self.answer_of_others(asked).await?.map(Hit::answered))
+    }
+
     /// The reproducible answer with which a placed call has replaced an expired one.
     pub(in crate::tools) async fn renewed_by_peer(
         &self,

@@ -221,3 +221,14 @@ fn a_map_uses_the_fleet_and_survives_its_faults() {
     });
     one_job(search(4, 1)).scenario(stormy()).run(async |fleet| test(&fleet).await);
 }
+
+#[test]
+fn a_node_that_starts_while_the_fleet_dozes_is_not_delayed() {
+    sim::fleet(3).daemons().seeds(1).time_limit(130 * SECOND).run(async |fleet| {
+        fleet.sleep(10 * SECOND).await;
+        fleet.kill_node(0);
+        fleet.sleep(110 * SECOND).await;
+        let call = fleet.spawn(0, async |node: Host| model(&node).call(&1).await.is_ok());
+        assert!(call.join().await);
+    });
+}

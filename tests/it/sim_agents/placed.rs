@@ -198,12 +198,21 @@ fn a_miss_outlasts_a_short_break_from_home_and_a_hit_any() {
 
 #[test]
 fn a_result_arrives_although_the_offer_ends_during_its_run() {
-    with_home().run(async |fleet| {
-        fleet.spawn(1, async |host: Host| {
-            let _offered = renderer(&host, true, true).offer().await.expect("it succeeds");
-            tokio::time::sleep(2 * SECOND).await;
+    async fn slow(_: Call, seconds: u32) -> Result<(), ToolError> {
+        tokio::time::sleep(seconds * SECOND).await;
+        Ok(())
+    }
+    let define = |host: &Host| host.tool("slow", 1, slow).observed().place(Place::Home);
+    for seconds in [2, 20] {
+        with_home().run(async |fleet| {
+            fleet.spawn(1, move |host: Host| async move {
+                let _offered = define(&host).offer().await.expect("it succeeds");
+                tokio::time::sleep(2 * SECOND).await;
+            });
+            fleet.sleep(SECOND).await;
+            let call = move |host: Host| async move { define(&host).call(&seconds).await.is_ok() };
+            assert!(fleet.spawn(0, call).join().await);
+            assert_eq!(fleet.evaluations("slow"), 1);
         });
-        fleet.sleep(3 * SECOND / 2).await;
-        assert!(render(&fleet, 1, true).join().await);
-    });
+    }
 }
