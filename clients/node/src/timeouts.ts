@@ -169,7 +169,8 @@ function beforeCallback(): void {
 function isOfRuntime(stack: string): boolean {
   const frames = stack.split("\n").slice(1);
   // Another copy of this package adds a frame of its own.
-  const passesOn = /node:(internal\/)?(async_hooks|timers|event_target)|\blisten .*timeouts\./;
+  const passesOn =
+    /node:(internal\/)?(async_hooks|timers|event_target|child_process)|addAbortListener|\blisten .*timeouts\./;
   const setter = frames.find((it) => !passesOn.test(it));
   return /[( ]node:|node_modules.undici/.test(setter ?? "");
 }

@@ -7,7 +7,6 @@ import contextvars
 import datetime
 import inspect
 import multiprocessing.pool
-import pickle
 import sys
 import threading
 import time
@@ -175,7 +174,7 @@ def test_the_timeouts_of_libraries_and_races_count(how):
         assert asyncio.run(goes_on.answer()).id is None
 
 
-@pytest.mark.parametrize("how", ["flag", "foreign task", "no budget", "sleep", "pool", "daemon"])
+@pytest.mark.parametrize("how", ["flag", "foreign task", "no budget", "daemon"])
 def test_any_timer_counts_until_the_calls_are_quick(how):
     has_begun, may_end = threading.Event(), threading.Event()
 
@@ -199,10 +198,6 @@ def test_any_timer_counts_until_the_calls_are_quick(how):
         elif how == "no budget" and not may_end.is_set():
             with contextlib.suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(asyncio.shield(call), 0)
-        elif how == "sleep":
-            time.sleep(0.001)  # noqa: ASYNC251 (the call is in another thread)
-        elif how == "pool":
-            await asyncio.to_thread(time.sleep, 0.001)
         elif how == "daemon":
             timer = threading.Timer(0.001, int)
             timer.daemon = True
@@ -256,14 +251,54 @@ def test_sleeps_between_calls_or_items_are_cached():
     assert asyncio.run(rests.answer()).id
 
 
-def test_the_wrapped_sleep_passes_for_the_builtin():
-    def define(sleep):
-        return tool(pure=True, name="dozes")(lambda: sleep(0))
+def test_sleep_stays_the_builtin_that_pickle_expects():
+    assert type(time.sleep) is type(len)
 
-    define(inspect.unwrap(time.sleep))()
-    assert define(time.sleep).answer().origin != "computed"
-    assert pickle.loads(pickle.dumps(time.sleep)) is time.sleep
-    type("Clock", (), {"sleep": time.sleep})().sleep(0)
+
+@pytest.mark.parametrize("how", ["result", "done", "process"])
+def test_a_look_at_a_task_counts_although_its_result_is_taken_later(how):
+    fork = multiprocessing.get_context("fork")
+    has_begun, may_end = fork.Event(), fork.Event()
+
+    @tool(observed=True, version=1, key=how, name=f"busy for {how}")
+    def busy():
+        has_begun.set()
+        may_end.wait()
+
+    @tool(observed=True, version=1, key=how, name=f"looks with {how}")
+    def looks():
+        if how == "process":
+            process = fork.Process(target=busy)
+            process.start()
+            may_end.wait(0.001)
+            may_end.set()
+            return process.join()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            task = pool.submit(busy)
+            has_begun.wait()
+            with contextlib.suppress(concurrent.futures.TimeoutError):
+                task.done() if how == "done" else task.result(0.001)
+            may_end.set()
+            return task.result()
+
+    with pytest.warns(match="a timer fired"):
+        assert looks.answer().id is None
+
+
+def test_a_timeout_counts_after_a_call_has_used_up_its_time():
+    blocks = tool(observed=True, version=1, name="blocks")(lambda: None)
+
+    async def steps():
+        blocks()
+        await asyncio.Event().wait()
+
+    @tool(observed=True, version=1, key=None)
+    async def has_a_budget():
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(steps(), 0.001)
+
+    with pytest.warns(match="a timer fired"):
+        assert asyncio.run(has_a_budget.answer()).id is None
 
 
 def test_pools_and_timeouts_that_do_not_expire_are_cached():

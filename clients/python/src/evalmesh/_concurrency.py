@@ -156,7 +156,7 @@ def _next_remote_run() -> _RemoteRun | None:
     """That of the work that is given to another process now."""
     if not (run := _runs.possible_caller()):
         return _current_remote_run()
-    run.pending.has_used_processes = True
+    run.pending.note_process()
     return (run.tool.name, run.claim) if run.claim and run.is_memoised else None
 
 
@@ -177,7 +177,7 @@ def _work_for(remote_run: _RemoteRun, task: Any, /, *args: Any, **kwargs: Any) -
     _remote_run, run = remote_run, _runs.caller()
     if run and run.claim == remote_run[1]:
         # The worker has a copy of the run, so it reports for itself.
-        run.pending = Pending()
+        run.pending = run.pending.for_worker()
     else:
         run = None
     try:
@@ -214,6 +214,7 @@ class _Task(Future[Any]):
     def done(self) -> bool:
         if not (is_done := super().done()):
             self.pending.polled.add(self)
+            self.pending.note_timer()
         return is_done
 
     def cancel(self) -> bool:
@@ -224,7 +225,11 @@ class _Task(Future[Any]):
     def exception(self, timeout: float | None = None) -> BaseException | None:
         self.pending.begin_wait(self)
         # This raises only if the task has not ended. The empty context hides it from `_wait`.
-        error = contextvars.Context().run(super().exception, timeout)
+        try:
+            error = contextvars.Context().run(super().exception, timeout)
+        except BaseException:
+            self.pending.note_timer()
+            raise
         self.pending.end_wait(self)
         return error
 
@@ -262,6 +267,13 @@ def _wait_for_result(wait: Any, result: Any, timeout: float | None = None) -> No
     contextvars.Context().run(wait, result, timeout)
     if run and result.ready():
         run.pending.end_wait(result)
+
+
+def _is_ready(ready: Any, result: Any) -> Any:
+    """A look at an unfinished task may follow a sleep."""
+    if not (is_ready := ready(result)) and (run := _runs.caller()):
+        run.pending.note_timer()
+    return is_ready
 
 
 def _join(join: Any, thread: threading.Thread, timeout: float | None = None) -> None:
@@ -316,7 +328,8 @@ _METHODS: Methods = {
         **dict.fromkeys(("imap", "imap_unordered"), _give_lazily),
         **dict.fromkeys(("terminate",), _terminate_pool),
     },
-    ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result},
+    ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result, "ready": _is_ready},
+    ("multiprocessing.synchronize", "Event"): {"wait": _wait},
     ("multiprocessing.process", "BaseProcess"): {"start": _start_process, "join": _join_process},
     ("multiprocessing.connection", "Connection"): {"poll": _poll},
     ("asyncio", "BaseEventLoop"): {"call_at": _timers.set_timer, **_OF_LOOPS},
@@ -325,4 +338,3 @@ _METHODS: Methods = {
 
 # At once, because a program may bind `pool.submit` before its first call.
 Wrapping(_METHODS).install()
-_timers.wrap_sleep()

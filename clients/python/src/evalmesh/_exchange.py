@@ -582,7 +582,7 @@ class Exchange:
             return await self._commit(data)
         except Unavailable:
             self._hang_up()
-            if self.began < _runs.last_fork() or self.pending.has_used_processes:
+            if self.began < _runs.last_fork() or self.pending.slow_flag:
                 raise  # Only the lost node knew which tools a child process has asked.
         if self._watch and (resumed := self._watch.end()):
             resumed.set_blocking(self._blocking)

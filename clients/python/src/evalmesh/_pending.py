@@ -3,6 +3,7 @@
 Its result then depends on timing, as a fallback does, and must not be cached.
 """
 
+import mmap
 import threading
 from concurrent.futures import Future
 from typing import Any
@@ -21,27 +22,42 @@ class Pending:
         """Its tasks in pools that have not ended, each with the thread that has submitted it."""
         self.polled: set[Future[Any]] = set()
         """Those that it has asked whether they are done. Others may only log, for example."""
-        self.awaited: dict[object, int] = {}
-        """The calls that are at work, each with its thread. A stream rests between its items."""
-        self.has_used_processes = False
-        """Whether it has given work to other processes, whose calls only the node knows."""
+        self.awaited: set[object] = set()
+        """The calls that are at work. A stream rests between its items."""
+        self.slow_calls = 0
+        self.slow_flag: mmap.mmap | None = None
+        """Exists once it has given work to other processes. Forked ones set it for a slow call."""
         self.doubt: str | None = None
         """Another reason not to cache the result."""
         # Only the thread that has waited can end a wait. A callback may look at the outcome too.
         self._waits: set[tuple[object, int]] = set()
         self._has_timed_out = False
         self._has_timer_fired = False
-        self._has_slow_call = False
+        self._flags_above: list[mmap.mmap] = []
+
+    def note_process(self) -> None:
+        if self.slow_flag is None:
+            self.slow_flag = mmap.mmap(-1, 1)
+
+    def for_worker(self) -> "Pending":
+        own = Pending()
+        own._flags_above = self._flags()
+        return own
+
+    def _flags(self) -> list[mmap.mmap]:
+        return self._flags_above + ([self.slow_flag] if self.slow_flag else [])
 
     def set_awaited(self, call: object, is_awaited: bool) -> None:
         if is_awaited:
-            self.awaited[call] = threading.get_ident()
+            self.awaited.add(call)
         else:
-            self.awaited.pop(call, None)
+            self.awaited.discard(call)
 
     def end_call(self, call: object, origin: str | None, lookup_seconds: float) -> None:
         if origin not in ("memory", "disk") or lookup_seconds > _MAX_HIT_SECONDS:
-            self._has_slow_call = True
+            self.slow_calls += 1
+            for flag in self._flags():
+                flag[0] = 1
         self.set_awaited(call, False)
         self.calls.discard(call)
 
@@ -57,11 +73,17 @@ class Pending:
 
     def note_timer(self) -> None:
         """A timer has fired, or a wait has ended as if by one. The run may only have slept."""
-        if self.awaited:
+        if self.awaited or self.slow_flag:
+            self._has_timer_fired = True
+
+    def note_deadline(self, slow_calls_before: int) -> None:
+        """A timeout has expired. Calls that have ended may have used up its time."""
+        if self.slow_calls > slow_calls_before:
             self._has_timer_fired = True
 
     def note_timeout(self) -> None:
         """Some wait has run out. It may have been for any call, or for any task of this thread."""
+        self.note_timer()
         if self.calls:
             self._has_timed_out = True
         for task, thread in self._tasks.copy().items():
@@ -69,7 +91,7 @@ class Pending:
                 self.begin_wait(task)
 
     def note_timeout_for_process(self) -> None:
-        if self.has_used_processes:
+        if self.slow_flag:
             self.doubt = "it has stopped waiting for one of its processes"
 
     def why_not_cached(self) -> str | None:
@@ -81,4 +103,6 @@ class Pending:
         return self.doubt
 
     def may_have_timed_out(self) -> bool:
-        return self._has_timer_fired and self._has_slow_call
+        return self._has_timer_fired and bool(
+            self.slow_calls or (self.slow_flag and self.slow_flag[0])
+        )

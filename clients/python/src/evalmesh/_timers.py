@@ -1,32 +1,31 @@
 """Tells a run when one of its timers fires, whatever that goes on to do.
 
-`Pending` decides what follows. `_concurrency` installs these wrappers.
+`Pending` decides what follows. `_concurrency` installs these wrappers. `time.sleep` has none,
+because a builtin that has been replaced can no longer be pickled.
 """
 
-import functools
-import sys
-import threading
-import time
-import types
 from typing import Any
 
 from . import _runs
 
-# The packages whose timers and sleeps only look after their own connections and workers.
-_HOUSEKEEPING = {"evalmesh", "aiohttp", "joblib", "multiprocessing", "subprocess"}
+# The packages whose timers only look after their own connections.
+_HOUSEKEEPING = {"evalmesh", "aiohttp"}
 # The packages and modules whose timers are timeouts. `asyncio.sleep` has its callback elsewhere.
 _WITH_TIMEOUTS = {"asyncio.tasks", "asyncio.timeouts", "_asyncio", "anyio", "async_timeout"}
 
 
 def set_timer(original: Any, loop: Any, /, *args: Any, **kwargs: Any) -> Any:
-    if len(args) < 2 or not _runs.caller() or _package(_module(args[1])) in _HOUSEKEEPING:
+    setter = _runs.caller()
+    if len(args) < 2 or not setter or _package(_module(args[1])) in _HOUSEKEEPING:
         return original(loop, *args, **kwargs)
+    slow_calls = setter.pending.slow_calls
 
     def expire(*arguments: Any) -> None:
         if run := _runs.caller():
             run.pending.note_timer()
             if _is_timeout(args[1], arguments):
                 run.pending.note_timeout()
+                run.pending.note_deadline(slow_calls)
         args[1](*arguments)
 
     return original(loop, args[0], expire, *args[2:], **kwargs)
@@ -49,48 +48,14 @@ def _note_end(run: Any, future: Any, callback: Any) -> None:
 
     if not isinstance(future, asyncio.Future):
         return
-    if future.cancelled():
-        run.pending.note_timer()
-        # The run has stopped waiting for work that goes on.
-        if getattr(callback, "__qualname__", "").startswith("shield."):
-            run.pending.note_timeout()
-    elif isinstance(future, asyncio.Task):
-        # A task ends in its own context. One from outside the run may be a shared deadline.
+    # The run has stopped waiting for work that goes on.
+    if future.cancelled() and getattr(callback, "__qualname__", "").startswith("shield."):
+        run.pending.note_timeout()
+    if future.cancelled() or isinstance(future, asyncio.Task):
+        # This is the context of the canceller or the task. A foreign one may be a shared deadline.
         owner = _runs.current.get()
         if not owner or run not in owner.stack():
             run.pending.note_timer()
-
-
-def wrap_sleep() -> None:
-    # A mock is left alone.
-    if type(time.sleep) is types.BuiltinFunctionType:
-        time.sleep = _Sleep(time.sleep)
-
-
-class _Sleep:
-    """Stands in for `time.sleep`. A function would become a method as the attribute of a class."""
-
-    # It passes for the builtin, so that it changes no key of a tool that sleeps.
-    __class__: Any = types.BuiltinFunctionType
-    __self__ = time
-
-    def __init__(self, original: Any) -> None:
-        functools.update_wrapper(self, original)
-        self.original = original
-
-    def __call__(self, seconds: Any, /) -> None:
-        self.original(seconds)
-        if not (run := _runs.possible_caller()):
-            return
-        has_call_elsewhere = set(run.pending.awaited.copy().values()) - {threading.get_ident()}
-        sleeper = sys._getframe(1).f_globals.get("__name__", "")
-        # The sleep may itself be the task of a pool.
-        is_of_run = sleeper == "evalmesh._concurrency" or _package(sleeper) not in _HOUSEKEEPING
-        if has_call_elsewhere and is_of_run:
-            run.pending.note_timer()
-
-    def __reduce__(self) -> str:
-        return "sleep"
 
 
 def _is_timeout(callback: Any, arguments: tuple[Any, ...]) -> bool:
