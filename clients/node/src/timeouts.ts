@@ -205,7 +205,7 @@ function wrapSignals(): void {
     if (!isTurnOfTimer) return Reflect.apply(method, signal, args);
     const calling = [...watched].filter((it) => it.wasCalling());
     aborts.set(signal, { turn: turns, calling });
-    const listeners = getEventListeners(signal as AbortSignal, "abort");
+    const listeners = listenersOf(signal as AbortSignal);
     const before = activity;
     const result: unknown = Reflect.apply(method, signal, args);
     for (const timing of calling) {
@@ -242,6 +242,15 @@ function wrapSignals(): void {
   for (const name of ["aborted", "reason"]) {
     const get = Reflect.getOwnPropertyDescriptor(prototype, name)?.get;
     if (get) Reflect.defineProperty(prototype, name, { get: new Proxy(get, { apply: read }) });
+  }
+}
+
+function listenersOf(signal: AbortSignal): object[] {
+  try {
+    return getEventListeners(signal, "abort");
+  } catch {
+    // The class may be that of a polyfill.
+    return [];
   }
 }
 

@@ -187,10 +187,10 @@ def _work_for(remote_run: _RemoteRun, task: Any, /, *args: Any, **kwargs: Any) -
         _remote_run = None
         if run and (why := run.pending.why_not_cached()):
             _leave_uncached(remote_run, why)
-        elif run and run.pending.may_have_timed_out():
-            _leave_uncached(remote_run, "a timer fired during a nested call of one of its workers")
         elif run and run.pending.calls:
             _leave_uncached(remote_run, "one of its workers has dropped a nested call")
+        elif run:
+            run.pending.report_timer()
 
 
 def _watched(future: Any) -> Any:
@@ -313,7 +313,13 @@ def _close_loop(close: Any, loop: Any) -> None:
         call.withdraw()
 
 
-_OF_LOOPS: dict[str, Any] = {"call_soon": _timers.call_soon, "close": _close_loop}
+@functools.cache
+def watch_futures() -> None:
+    """This slows each step of all tasks, so it waits for the first nested call."""
+    methods = {"call_soon": _timers.call_soon}
+    Wrapping({("asyncio", "BaseEventLoop"): methods, ("uvloop", "Loop"): methods}).install()
+
+
 _METHODS: Methods = {
     ("threading", "Thread"): {"start": _start_thread, "join": _join},
     ("threading", "Condition"): {"wait": _wait_for_condition},
@@ -332,8 +338,8 @@ _METHODS: Methods = {
     ("multiprocessing.synchronize", "Event"): {"wait": _wait},
     ("multiprocessing.process", "BaseProcess"): {"start": _start_process, "join": _join_process},
     ("multiprocessing.connection", "Connection"): {"poll": _poll},
-    ("asyncio", "BaseEventLoop"): {"call_at": _timers.set_timer, **_OF_LOOPS},
-    ("uvloop", "Loop"): {"call_later": _timers.set_timer, **_OF_LOOPS},
+    ("asyncio", "BaseEventLoop"): {"call_at": _timers.set_timer, "close": _close_loop},
+    ("uvloop", "Loop"): {"call_later": _timers.set_timer, "close": _close_loop},
 }
 
 # At once, because a program may bind `pool.submit` before its first call.

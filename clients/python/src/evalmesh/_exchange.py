@@ -26,6 +26,7 @@ from . import (
     _runs,
 )
 from ._call import Call, read_locally
+from ._concurrency import watch_futures
 from ._definition import Answer, Definition, Misfit
 from ._delivered import Delivered
 from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
@@ -102,6 +103,7 @@ class Exchange:
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
             self._parent._has_children = True
+            watch_futures()
             self._parent.pending.calls.add(self)
             self.set_awaited(True)
         self.answer: Answer[Any] | None = None
@@ -582,7 +584,7 @@ class Exchange:
             return await self._commit(data)
         except Unavailable:
             self._hang_up()
-            if self.began < _runs.last_fork() or self.pending.slow_flag:
+            if self.began < _runs.last_fork() or self.pending.shared:
                 raise  # Only the lost node knew which tools a child process has asked.
         if self._watch and (resumed := self._watch.end()):
             resumed.set_blocking(self._blocking)

@@ -12,6 +12,8 @@ from typing import Any
 DOUBT = "a nested call may have timed out"
 # A hit that takes longer has waited, as for the run of another caller.
 _MAX_HIT_SECONDS = 0.1
+# The positions of the flags in `Pending.shared`.
+_SLOW_CALL, _TIMER = 0, 1
 
 
 class Pending:
@@ -25,8 +27,8 @@ class Pending:
         self.awaited: set[object] = set()
         """The calls that are at work. A stream rests between its items."""
         self.slow_calls = 0
-        self.slow_flag: mmap.mmap | None = None
-        """Exists once it has given work to other processes. Forked ones set it for a slow call."""
+        self.shared: mmap.mmap | None = None
+        """Exists once it has given work to other processes. Forked ones set flags in it."""
         self.doubt: str | None = None
         """Another reason not to cache the result."""
         # Only the thread that has waited can end a wait. A callback may look at the outcome too.
@@ -36,8 +38,10 @@ class Pending:
         self._flags_above: list[mmap.mmap] = []
 
     def note_process(self) -> None:
-        if self.slow_flag is None:
-            self.slow_flag = mmap.mmap(-1, 1)
+        if self.shared is None:
+            memory = mmap.mmap(-1, 2)
+            # Another thread may have made one meanwhile.
+            self.shared = self.shared or memory
 
     def for_worker(self) -> "Pending":
         own = Pending()
@@ -45,7 +49,7 @@ class Pending:
         return own
 
     def _flags(self) -> list[mmap.mmap]:
-        return self._flags_above + ([self.slow_flag] if self.slow_flag else [])
+        return self._flags_above + ([self.shared] if self.shared else [])
 
     def set_awaited(self, call: object, is_awaited: bool) -> None:
         if is_awaited:
@@ -57,7 +61,7 @@ class Pending:
         if origin not in ("memory", "disk") or lookup_seconds > _MAX_HIT_SECONDS:
             self.slow_calls += 1
             for flag in self._flags():
-                flag[0] = 1
+                flag[_SLOW_CALL] = 1
         self.set_awaited(call, False)
         self.calls.discard(call)
 
@@ -73,7 +77,7 @@ class Pending:
 
     def note_timer(self) -> None:
         """A timer has fired, or a wait has ended as if by one. The run may only have slept."""
-        if self.awaited or self.slow_flag:
+        if self.awaited or self.shared:
             self._has_timer_fired = True
 
     def note_deadline(self, slow_calls_before: int) -> None:
@@ -91,7 +95,7 @@ class Pending:
                 self.begin_wait(task)
 
     def note_timeout_for_process(self) -> None:
-        if self.slow_flag:
+        if self.shared:
             self.doubt = "it has stopped waiting for one of its processes"
 
     def why_not_cached(self) -> str | None:
@@ -103,6 +107,12 @@ class Pending:
         return self.doubt
 
     def may_have_timed_out(self) -> bool:
-        return self._has_timer_fired and bool(
-            self.slow_calls or (self.slow_flag and self.slow_flag[0])
-        )
+        flags = self.shared or bytes(2)
+        has_timer_fired = self._has_timer_fired or flags[_TIMER]
+        return bool(has_timer_fired and (self.slow_calls or flags[_SLOW_CALL]))
+
+    def report_timer(self) -> None:
+        """Asked of a worker's copy when its task has ended."""
+        if self.may_have_timed_out():
+            for flag in self._flags_above:
+                flag[_TIMER] = 1
