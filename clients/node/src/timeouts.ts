@@ -43,7 +43,11 @@ export class Timing {
 
   endWait(awaited: object): void {
     this.#calls.delete(awaited);
-    if (this.#waits.delete(awaited)) this.#endedWaits += 1;
+    if (!this.#waits.delete(awaited)) return;
+    this.#endedWaits += 1;
+    if (madeSinceCall) return;
+    madeSinceCall = new WeakSet();
+    afterTurn(() => (madeSinceCall = undefined));
   }
 
   /** Returns what to call when the race is decided, as by a timer or an `AbortSignal`. */
@@ -106,6 +110,10 @@ let stopHook: (() => void) | undefined;
 /** Whether the present code is a timer's, or reacts to a promise that this has settled. */
 let isTurnOfTimer = false;
 let turns = 0;
+/** Exists while code reacts to the end of a call, and has the promises that it makes. */
+let madeSinceCall: WeakSet<object> | undefined;
+/** The older promises that such code has settled. They were waiting for that call. */
+const settledByCall = new WeakSet();
 let hasWrapped = false;
 
 /** Looks for timeouts until the result is called. The hook costs a little for each promise. */
@@ -149,6 +157,7 @@ export function unwatched<T>(work: () => T): T {
 
 function onInit(_id: number, type: string, _trigger: number, resource: object): void {
   activity += 1;
+  madeSinceCall?.add(resource);
   if (type === "Immediate" && isTurnOfTimer) deferred.add(resource);
   const timing = type === "Timeout" && running()?.timing;
   if (!timing) return;
@@ -178,24 +187,34 @@ function isOfRuntime(stack: string): boolean {
 function beginTurn(): void {
   isTurnOfTimer = true;
   turns += 1;
+  afterTurn(() => (isTurnOfTimer = false));
+}
+
+function afterTurn(callback: () => void): void {
   // A tick that a microtask adds comes after all microtasks.
-  queueMicrotask(() => process.nextTick(() => (isTurnOfTimer = false)));
+  queueMicrotask(() => process.nextTick(callback));
 }
 
 function onSettled(promise: Promise<unknown>): void {
   activity += 1;
+  if (!isTurnOfTimer && madeSinceCall?.has(promise) === false) settledByCall.add(promise);
   if (!isTurnOfTimer) return;
   const timing = running()?.timing;
   if (!timing?.wasWaiting()) return;
   timing.noteTimer();
   // The hook comes before the promise has its state.
-  queueMicrotask(() => (timing.hasTimedOut ||= isRejected(promise)));
+  queueMicrotask(() => (timing.hasTimedOut ||= stateOf(promise) === "rejected"));
 }
 
 /** A handler would hide an unhandled rejection. */
-function isRejected(promise: Promise<unknown>): boolean {
-  const text = inspect(promise, BRIEFLY);
-  return /^[^{]*\{\s*<rejected>/.test(text);
+function stateOf(promise: unknown): string {
+  return /^[^{]*\{\s*<(pending|rejected)>/.exec(inspect(promise, BRIEFLY))?.[1] ?? "fulfilled";
+}
+
+/** Whether a race is won from its start, by a call that has ended. */
+function isWonByCall(entries: object[]): boolean {
+  const index = entries.findIndex((it) => settledByCall.has(it));
+  return index >= 0 && entries.slice(0, index).every((it) => stateOf(it) === "pending");
 }
 
 /** The signal of a finished request expires too, but that starts no work and nobody reads it. */
@@ -261,7 +280,7 @@ function wrapRaces(): void {
       const run = running();
       // A pool races many jobs, and goes on waiting for those that lose.
       const isPair = Array.isArray(args[0]) && args[0].length === 2;
-      if (!run?.isMemoised || !isPair) return first;
+      if (!run?.isMemoised || !isPair || isWonByCall(args[0] as object[])) return first;
       return first.finally(run.timing.beginRace());
     };
     Reflect.set(Promise, name, new Proxy(Reflect.get(Promise, name) as () => unknown, { apply }));

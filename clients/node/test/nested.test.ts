@@ -268,6 +268,7 @@ test("a race that an abort has won is not cached", async () => {
   const options = { observed: true, version: 1, key: null };
   const search = tool("aborted search", () => "found", options);
   const skipping = async () => {
+    await search();
     const searching = search();
     const first = await Promise.race([searching, Promise.resolve("skipped")]);
     await searching;
@@ -275,6 +276,18 @@ test("a race that an abort has won is not cached", async () => {
   };
   equal((await tool("skips", skipping, options).answer()).id, null);
   match(String(await warnings()), /a race ended/);
+});
+
+test("a race that an ended call wins is no timeout", async () => {
+  const options = { observed: true, version: 1, key: null };
+  const echo = tool("raced echo", (_, text: string) => text, options);
+  const collecting = async () => {
+    const [early, never] = [echo("a").then((it) => it.length), new Promise(() => undefined)];
+    await early;
+    const late = echo("b");
+    return [await Promise.race([early, never]), await Promise.race([never, early]), await late];
+  };
+  notEqual((await tool("collects", collecting, options).answer()).id, null);
 });
 
 type Use = (call: () => Promise<void>) => Promise<unknown>;

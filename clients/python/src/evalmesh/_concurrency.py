@@ -7,6 +7,7 @@ as before.
 import contextlib
 import contextvars
 import functools
+import queue
 import sys
 import threading
 import weakref
@@ -29,6 +30,18 @@ _calls_by_loop: "weakref.WeakKeyDictionary[Any, weakref.WeakSet[Any]]" = weakref
 _RemoteRun = tuple[str, tuple[_http.Address, str]]
 _remote_run: _RemoteRun | None = None
 _REMOTE_RUN = "_evalmesh_remote_run"
+# A thread has this attribute if it is a daemon only because the one that has made it is.
+_INHERITS_DAEMON = "_evalmesh_inherits_daemon"
+
+
+def announce_call() -> Callable[[], None]:
+    """Opens a call of the running tool. The result closes it, if the call begins in that run."""
+    if not (run := _runs.caller()) or not run.is_memoised:
+        return lambda: None
+    watch_futures()
+    token, calls = object(), run.pending.calls
+    calls.add(token)
+    return lambda: calls.discard(token) if _runs.caller() is run else None
 
 
 def check_nesting(tool: str, stack: list[Any]) -> None:
@@ -58,10 +71,25 @@ def _leave_uncached(remote_run: _RemoteRun, why: str) -> None:
         warn_once(f"the result of `{name}` is not cached, because {why}")
 
 
+def _make_thread(make: Any, thread: threading.Thread, /, *args: Any, **kwargs: Any) -> None:
+    make(thread, *args, **kwargs)
+    if kwargs.get("daemon") is None and thread.daemon:
+        vars(thread)[_INHERITS_DAEMON] = True
+
+
+def _set_daemon(assign: Any, thread: threading.Thread, is_daemon: bool) -> None:
+    assign(thread, is_daemon)
+    vars(thread).pop(_INHERITS_DAEMON, None)
+
+
+def _may_serve_all(thread: threading.Thread) -> bool:
+    return thread.daemon and _INHERITS_DAEMON not in vars(thread)
+
+
 def _start_thread(start: Any, thread: threading.Thread) -> None:
     if (run := _runs.possible_caller() or _runs.parent()) and thread.ident is None:
         stack = [weakref.ref(it) for it in run.stack()]
-        starter = _runs.Starter(stack, thread.daemon or not _runs.parent())
+        starter = _runs.Starter(stack, _may_serve_all(thread) or not _runs.parent())
         work = thread.run
 
         def run_nested() -> None:
@@ -174,17 +202,31 @@ def _for_process(task: Callable[..., Any]) -> Callable[..., Any]:
 def _work_for(remote_run: _RemoteRun, task: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Runs a task in a worker. Only one that its run has forked can make nested calls."""
     global _remote_run
-    _remote_run, run = remote_run, _runs.caller()
+    _remote_run = remote_run
+    try:
+        with _reporting(remote_run) as run, _runs.occupying(run):
+            return task(*args, **kwargs)
+    finally:
+        _remote_run = None
+
+
+def _run_process(run: Any, process: Any) -> None:
+    remote_run = getattr(process, _REMOTE_RUN, None)
+    with _reporting(remote_run) if remote_run else contextlib.nullcontext():
+        run(process)
+
+
+@contextlib.contextmanager
+def _reporting(remote_run: _RemoteRun) -> Iterator[Any]:
+    """Gives this process's copy of a run, if it has one, and reports what that goes on without."""
+    run = _runs.caller()
     if run and run.claim == remote_run[1]:
-        # The worker has a copy of the run, so it reports for itself.
         run.pending = run.pending.for_worker()
     else:
         run = None
     try:
-        with _runs.occupying(run):
-            return task(*args, **kwargs)
+        yield run
     finally:
-        _remote_run = None
         if run and (why := run.pending.why_not_cached()):
             _leave_uncached(remote_run, why)
         elif run and run.pending.calls:
@@ -195,8 +237,9 @@ def _work_for(remote_run: _RemoteRun, task: Any, /, *args: Any, **kwargs: Any) -
 
 def _watched(future: Any) -> Any:
     if run := _runs.caller():
-        vars(future)["pending"], future.__class__ = run.pending, _task_class(future.__class__)
-        run.pending.add_task(future)
+        vars(future).update(pending=run.pending, number=_runs.next_number())
+        future.__class__ = _task_class(future.__class__)
+        run.pending.add_task(future, future.number)
     return future
 
 
@@ -210,12 +253,16 @@ class _Task(Future[Any]):
     """A task of a pool. Its run may give up waiting for it, and take its result later."""
 
     pending: Pending
+    number: int
 
     def done(self) -> bool:
         if not (is_done := super().done()):
             self.pending.polled.add(self)
             self.pending.note_timer()
         return is_done
+
+    def running(self) -> bool:
+        return not self.done() and super().running()
 
     def cancel(self) -> bool:
         if not self.done():
@@ -235,6 +282,7 @@ class _Task(Future[Any]):
 
     def result(self, timeout: float | None = None) -> Any:
         self.exception(timeout)
+        self.pending.taken.add(self.number)
         return super().result()
 
     def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
@@ -282,6 +330,37 @@ def _join(join: Any, thread: threading.Thread, timeout: float | None = None) -> 
         _note_timeout()
 
 
+def _is_alive(is_alive: Any, thread: threading.Thread) -> Any:
+    """As `_is_ready`. Libraries check on their daemons and on the main thread at any time."""
+    goes_on = is_alive(thread)
+    is_other = thread.ident != threading.get_ident() and thread is not threading.main_thread()
+    if goes_on and is_other and not _may_serve_all(thread) and (run := _runs.caller()):
+        run.pending.note_timer()
+    return goes_on
+
+
+def _select(select: Any, selector: Any, timeout: float | None = None) -> Any:
+    """`multiprocessing.connection.wait` waits through this."""
+    if not (ready := select(selector, timeout)) and timeout and (run := _runs.caller()):
+        run.pending.note_timer()
+    return ready
+
+
+def _call_manager(call: Any, proxy: Any, methodname: str, *args: Any, **kwargs: Any) -> Any:
+    """The waits of a proxy expire in the process of its manager."""
+    has_expired = False
+    try:
+        result = call(proxy, methodname, *args, **kwargs)
+        has_expired = methodname in ("wait", "acquire") and result is False
+        return result
+    except queue.Empty:
+        has_expired = methodname == "get"
+        raise
+    finally:
+        if has_expired and (run := _runs.caller()):
+            run.pending.note_timer()
+
+
 def _note_timeout_for_process() -> None:
     if run := _runs.caller():
         run.pending.note_timeout_for_process()
@@ -321,7 +400,13 @@ def watch_futures() -> None:
 
 
 _METHODS: Methods = {
-    ("threading", "Thread"): {"start": _start_thread, "join": _join},
+    ("threading", "Thread"): {
+        "__init__": _make_thread,
+        "daemon": _set_daemon,
+        "start": _start_thread,
+        "join": _join,
+        "is_alive": _is_alive,
+    },
     ("threading", "Condition"): {"wait": _wait_for_condition},
     ("threading", "Event"): {"wait": _wait},
     ("concurrent.futures.thread", "ThreadPoolExecutor"): {"submit": _submit_to_thread},
@@ -336,7 +421,13 @@ _METHODS: Methods = {
     },
     ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result, "ready": _is_ready},
     ("multiprocessing.synchronize", "Event"): {"wait": _wait},
-    ("multiprocessing.process", "BaseProcess"): {"start": _start_process, "join": _join_process},
+    ("multiprocessing.process", "BaseProcess"): {
+        "start": _start_process,
+        "run": _run_process,
+        "join": _join_process,
+    },
+    ("multiprocessing.managers", "BaseProxy"): {"_callmethod": _call_manager},
+    ("selectors", "PollSelector"): {"select": _select},
     ("multiprocessing.connection", "Connection"): {"poll": _poll},
     ("asyncio", "BaseEventLoop"): {"call_at": _timers.set_timer, "close": _close_loop},
     ("uvloop", "Loop"): {"call_later": _timers.set_timer, "close": _close_loop},

@@ -42,8 +42,8 @@ _RUN = os.urandom(8).hex()
 _FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew"
 _SETS = "after {} has changed, so its answer is not reused; pass the value as an argument"
 _TIMER = (
-    "a timer fired or a wait was cut short during a nested call, as in a timeout; if it only "
-    "sleeps or limits a rate, do that in the inner tool"
+    "a timer fired or a wait was cut short during a nested call, or a task's result was left, as "
+    "in a timeout; if it only sleeps or limits a rate, do that in the inner tool"
 )
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
 

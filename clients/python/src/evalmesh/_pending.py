@@ -24,6 +24,10 @@ class Pending:
         """Its tasks in pools that have not ended, each with the thread that has submitted it."""
         self.polled: set[Future[Any]] = set()
         """Those that it has asked whether they are done. Others may only log, for example."""
+        self.taken: set[int] = set()
+        """The numbers of the tasks whose results it has taken."""
+        self._slow_results: set[int] = set()
+        """The numbers of those that have returned a value, maybe that of a slow call."""
         self.awaited: set[object] = set()
         """The calls that are at work. A stream rests between its items."""
         self.slow_calls = 0
@@ -65,9 +69,18 @@ class Pending:
         self.set_awaited(call, False)
         self.calls.discard(call)
 
-    def add_task(self, task: Future[Any]) -> None:
-        self._tasks[task] = threading.get_ident()
-        task.add_done_callback(self._tasks.pop)
+    def add_task(self, task: Future[Any], number: int) -> None:
+        self._tasks[task], slow_calls = threading.get_ident(), self.slow_calls
+
+        def end(task: Future[Any]) -> None:
+            del self._tasks[task]
+            # The task's own methods would count this as the run's look at it.
+            has_ended_well = not task.cancelled() and Future.exception(task) is None
+            may_be_slow = self.shared or self.slow_calls > slow_calls
+            if may_be_slow and has_ended_well and Future.result(task) is not None:
+                self._slow_results.add(number)
+
+        task.add_done_callback(end)
 
     def begin_wait(self, task: object) -> None:
         self._waits.add((task, threading.get_ident()))
@@ -108,7 +121,9 @@ class Pending:
 
     def may_have_timed_out(self) -> bool:
         flags = self.shared or bytes(2)
-        has_timer_fired = self._has_timer_fired or flags[_TIMER]
+        # That shows a deadline however it was kept. Who takes no result only warms the cache.
+        has_left_result = self.taken and self._slow_results - self.taken
+        has_timer_fired = self._has_timer_fired or flags[_TIMER] or has_left_result
         return bool(has_timer_fired and (self.slow_calls or flags[_SLOW_CALL]))
 
     def report_timer(self) -> None:

@@ -11,7 +11,7 @@ import itertools
 import os
 import threading
 import weakref
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Generator, Iterator
 from typing import Any, NamedTuple, Protocol
 
 from ._pending import Pending
@@ -37,7 +37,7 @@ class Starter(NamedTuple):
     stack: "list[weakref.ref[Run]]"
     """With those around it. Weak, since the thread may long outlive them."""
     is_shared: bool
-    """Whether the thread is a daemon. Such a one is often started on first use, and serves all."""
+    """Whether it was made a daemon. Such a one is often started on first use, and serves all."""
 
 
 # The innermost call whose function is running.
@@ -143,15 +143,6 @@ def occupying(run: Run | None) -> Iterator[None]:
 
 def occupant() -> Any:
     return getattr(_thread, "occupant", None)
-
-
-def announce_call() -> Callable[[], None]:
-    """Opens a call of the running tool. The result closes it, if the call begins in that run."""
-    if not (run := running()):
-        return lambda: None
-    token = object()
-    run.pending.calls.add(token)
-    return lambda: run.pending.calls.discard(token) if running() is run else None
 
 
 def continue_in(run: Run, result: Any) -> Any:

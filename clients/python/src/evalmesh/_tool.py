@@ -168,7 +168,7 @@ def _counted_at_once(
         return plain
 
     def start(*args: Any, **kwargs: Any) -> Any:
-        started = make(tool, _runs.announce_call())(*args, **kwargs)
+        started = make(tool, _concurrency.announce_call())(*args, **kwargs)
         started.__name__, started.__qualname__ = tool.inner.__name__, tool.inner.__qualname__
         return started
 

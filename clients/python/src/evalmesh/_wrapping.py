@@ -47,7 +47,9 @@ class Wrapping:
 
 
 def wrap(method: Any, around: Any) -> Any:
-    """Calls `around` in place of a method, with that as its first argument."""
+    """Calls `around` in place of a method or setter, with that as its first argument."""
+    if isinstance(method, property):
+        return method.setter(wrap(method.fset, around))
 
     @functools.wraps(method)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
