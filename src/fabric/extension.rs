@@ -63,6 +63,12 @@ pub(crate) enum ExtendedInput {
         expect(dead_code, reason = "for nodes")
     )]
     ObservationUsed(ContentId, u64),
+    /// These questions wait for the call that a peer has placed here under this name.
+    #[cfg_attr(
+        all(feature = "sim", not(feature = "node")),
+        expect(dead_code, reason = "for nodes")
+    )]
+    Waiting(ContentId, Vec<u64>),
     /// This node is about to stop, and its log has this length. Repeated while it waits.
     #[cfg_attr(
         all(feature = "sim", not(feature = "node")),
@@ -245,6 +251,7 @@ impl Fabric {
                 self.on_fetched_not_stored(now, id);
             }
             ExtendedInput::ObservationUsed(id, at) => self.on_observation_used(step, id, at),
+            ExtendedInput::Waiting(name, all) => self.on_waiting_for_session(now, name, all),
             ExtendedInput::HandOver(length) => self.hand_over(step, length),
         }
         self.finish_step(step);

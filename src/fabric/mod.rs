@@ -245,6 +245,8 @@ pub struct Fabric {
     /// The flights that further callers may join, by question and by whose answers the callers
     /// accept.
     joinable_flights: BTreeMap<(ContentId, Accept), FlightId>,
+    /// What waits for the calls that peers have placed here, and until when that report holds.
+    waiting_for_sessions: BTreeMap<ContentId, (Time, Vec<u64>)>,
     /// Invariant: has exactly the waiting callers (`waiters`) of all flights.
     flight_of_caller: BTreeMap<CallerId, FlightId>,
     /// Invariant: has exactly the open asks of all flights.
@@ -302,6 +304,7 @@ impl Fabric {
             config,
             flights: BTreeMap::new(),
             joinable_flights: BTreeMap::new(),
+            waiting_for_sessions: BTreeMap::new(),
             flight_of_caller: BTreeMap::new(),
             flight_of_ask: BTreeMap::new(),
             flight_of_run: BTreeMap::new(),

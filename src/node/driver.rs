@@ -222,7 +222,9 @@ impl Driver {
         {
             return None;
         }
-        Some(Delivery { reply: cached.into_reply(), origin: Origin::Ram, recorded: true })
+        let made_at = record.made_at();
+        let reply = cached.into_reply().for_caller(terms, made_at);
+        Some(Delivery { reply, origin: Origin::Ram, recorded: true })
     }
 
     /// Gives the fabric an input and carries out what it decides. If a task for that could not

@@ -268,7 +268,11 @@ impl Node {
         let max_depth = max_depth(resolved.request.program.engine);
         let _edge =
             parent.map(|outer| self.inner.waits.add_edge(outer, id, max_depth)).transpose()?;
-        let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
+        let mut question = CallerQuestion::new(self.next_caller_id(), id, Arc::clone(&resolved));
+        if parent.is_some() && resolved.request.class.is_memoised() {
+            // A mere lookup waits for a run too, and so can be part of a circle across nodes.
+            question.request = Some(resolved);
+        }
         self.ask_loop(CallerQuestion { is_nested: parent.is_some(), ..question }, terms, miss).await
     }
 
@@ -356,7 +360,9 @@ impl Node {
             Tier::Ram => Origin::Ram,
             Tier::Disk => Origin::Disk,
         };
-        Ok(Ok(self.answer(id, Delivery { reply: held.into_reply(), origin, recorded: true })))
+        let made_at = held.record().made_at();
+        let reply = held.into_reply().for_caller(terms, made_at);
+        Ok(Ok(self.answer(id, Delivery { reply, origin, recorded: true })))
     }
 
     /// Has the loop look for later observations of a tool that was a hit. The hit does not wait.

@@ -92,7 +92,6 @@ pub(crate) use self::fleet::file::check_fleet_file;
 #[cfg(feature = "net")]
 pub use self::fleet::invitation::Invitation;
 pub use self::forget::Forget;
-pub(crate) use self::nested::MAX_TOOL_DEPTH;
 pub use self::node_key::KeyError;
 pub(crate) use self::node_key::machine_secret_in;
 #[cfg(all(unix, feature = "cli"))]

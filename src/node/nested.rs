@@ -16,11 +16,8 @@ use crate::eval::{Answer, Eval};
 use crate::evaluator::Asker;
 use crate::id::ContentId;
 use crate::limits::MAX_GRAPH_DEPTH;
+use crate::placement::MAX_TOOL_DEPTH;
 use crate::request::{Accept, Engine, Request};
-
-/// How many tools may wait for each other in a row. Unlike a program, a waiting tool holds none of
-/// the node's threads.
-pub(crate) const MAX_TOOL_DEPTH: usize = 1000;
 
 /// How deep a request for this engine may be nested.
 pub(super) fn max_depth(engine: Engine) -> usize {

@@ -16,10 +16,23 @@ use super::limits::POLL_TIME;
 use super::{Node, spawn, unix_micros};
 use crate::id::{ContentId, NodeId};
 use crate::message::Extension;
-use crate::placement::Offer;
+use crate::placement::{CallTerms, Offer};
 use crate::request::Accept;
-use crate::stream::protocol::{Caller, Op, Outcome, StreamMessage};
+use crate::stream::protocol::{Caller, Op, Outcome, StreamMessage, ToolOp};
 use crate::wire;
+
+/// What one node asks of another.
+#[derive(Clone)]
+pub(super) enum PeerOp {
+    Plain(Op),
+    Tool(ToolOp),
+}
+
+impl From<Op> for PeerOp {
+    fn from(op: Op) -> Self {
+        Self::Plain(op)
+    }
+}
 
 /// The calls that are under way, in both directions.
 pub(super) struct PeerCalls(Mutex<State>);
@@ -69,7 +82,12 @@ impl Node {
     }
 
     /// Has a member carry out an operation on the stream or session of this name.
-    pub(super) async fn call_peer(&self, peer: NodeId, name: ContentId, op: Op) -> Outcome {
+    pub(super) async fn call_peer(
+        &self,
+        peer: NodeId,
+        name: ContentId,
+        op: impl Into<PeerOp>,
+    ) -> Outcome {
         struct Sent<'a>(&'a PeerCalls, (NodeId, u64));
         impl Drop for Sent<'_> {
             fn drop(&mut self) {
@@ -86,7 +104,11 @@ impl Node {
             number
         };
         let _sent = Sent(calls, (peer, number));
-        if let Err(outcome) = self.send(peer, StreamMessage::Op(number, name, op)).await {
+        let message = match op.into() {
+            PeerOp::Plain(op) => StreamMessage::Op(number, name, op),
+            PeerOp::Tool(op) => StreamMessage::ToolOp(number, name, op),
+        };
+        if let Err(outcome) = self.send(peer, message).await {
             return outcome;
         }
         let outcome = timeout(POLL_TIME + RESPONSE_TIME, outcome).await;
@@ -99,7 +121,7 @@ impl Node {
         &self,
         peer: NodeId,
         name: ContentId,
-        op: Op,
+        op: PeerOp,
     ) -> Outcome {
         let deadline = Instant::now() + POLL_TIME + BRIDGED_BREAK;
         loop {
@@ -120,29 +142,38 @@ impl Node {
     pub(super) fn on_peer_call(&self, from: Caller, message: StreamMessage) {
         let (Caller::Member(peer) | Caller::Reader(peer)) = from else { return };
         let mut state = self.inner.peer_calls.state();
-        match message {
+        let (number, name, op) = match message {
             StreamMessage::Outcome(number, outcome) => {
                 if let Some(sender) = state.sent.remove(&(peer, number)) {
                     drop(sender.send(outcome));
                 }
+                return;
             }
-            StreamMessage::Op(number, name, op) => {
-                let new = || Arc::new(Semaphore::new(MAX_SERVED));
-                let serving = Arc::clone(state.serving.entry(peer).or_insert_with(new));
-                drop(state);
-                // Without a response the peer tries again.
-                let Ok(permit) = serving.try_acquire_owned() else { return };
-                let node = self.clone();
-                spawn(&self.inner.runtime, async move {
-                    let outcome = node.serve_peer(from, peer, name, op).await;
-                    drop(node.send(peer, StreamMessage::Outcome(number, outcome)).await);
-                    drop(permit);
-                });
-            }
-        }
+            StreamMessage::Op(number, name, op) => (number, name, PeerOp::Plain(op)),
+            StreamMessage::ToolOp(number, name, op) => (number, name, PeerOp::Tool(op)),
+        };
+        let new = || Arc::new(Semaphore::new(MAX_SERVED));
+        let serving = Arc::clone(state.serving.entry(peer).or_insert_with(new));
+        drop(state);
+        // Without a response the peer tries again.
+        let Ok(permit) = serving.try_acquire_owned() else { return };
+        let node = self.clone();
+        spawn(&self.inner.runtime, async move {
+            let outcome = node.serve_peer(from, peer, name, op).await;
+            drop(node.send(peer, StreamMessage::Outcome(number, outcome)).await);
+            drop(permit);
+        });
     }
 
-    async fn serve_peer(&self, from: Caller, peer: NodeId, name: ContentId, op: Op) -> Outcome {
+    async fn serve_peer(&self, from: Caller, peer: NodeId, name: ContentId, op: PeerOp) -> Outcome {
+        let (op, terms) = match op {
+            PeerOp::Plain(op) => (op, CallTerms::default()),
+            PeerOp::Tool(ToolOp::Open(request, terms)) => (Op::Open(request, false), terms),
+            PeerOp::Tool(ToolOp::Wait(waiting)) => {
+                self.note_waiting(from, name, waiting);
+                (Op::Wait, CallTerms::default())
+            }
+        };
         if !op.is_allowed(from, &self.inner.placement.capabilities) {
             return Outcome::Refused(op.capability());
         }
@@ -150,7 +181,7 @@ impl Node {
             Op::Offer => Outcome::Offer(self.own_offer().await),
             Op::Summary => self.summary_for_peer().await,
             Op::Open(request, has_input) => {
-                self.open_for_peer(peer, name, (*request).into(), has_input).await
+                self.open_for_peer(peer, name, (*request).into(), has_input, terms).await
             }
             Op::Read(blob, offset) => match self.inner.streams.lent(name, from, blob) {
                 Some(payload) => self.read_lent(payload, offset).await,
@@ -163,9 +194,15 @@ impl Node {
     async fn send(&self, peer: NodeId, message: StreamMessage) -> Result<(), Outcome> {
         // A peer that has sent an operation understands its outcome, and may be a reader.
         let is_response = matches!(message, StreamMessage::Outcome(..));
-        let frame = wire::encode_extension(&Extension::Stream(message));
-        let frame = frame.map_err(|error| Outcome::Failed(error.to_string()))?;
+        let encode = |message| {
+            let frame = wire::encode_extension(&Extension::Stream(message));
+            frame.map_err(|error| Outcome::Failed(error.to_string()))
+        };
+        let for_older_peer = message.for_older_peer().map(encode).transpose()?;
+        let frame = encode(message)?;
         let is_sent = self.inspect(move |driver| {
+            let frame =
+                for_older_peer.filter(|_| !driver.fabric.has_sharing(peer)).unwrap_or(frame);
             let is_bulk = frame.len() > MAX_SMALL_FRAME;
             (is_response || driver.fabric.has_streams(peer))
                 && driver.effects.try_send(peer, frame, is_bulk).is_ok()

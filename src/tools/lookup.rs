@@ -55,7 +55,7 @@ pub(super) struct Asked {
     /// Why the tool has run for this call, if it has.
     pub(super) missed: OnceLock<Reason>,
     /// When it began, in microseconds since 1970. Ages are measured from then.
-    began: u64,
+    pub(super) began: u64,
     /// Whether the tool would run on a miss. If not, an answer that cannot be checked is used too.
     may_run: bool,
 }

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,22 +18,23 @@ use super::lookup::Asked;
 use super::question::{Answered, Question};
 use super::workspace::{Choice, Workspace};
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
+use crate::client::Host;
 use crate::client::stream_reader::Source;
 use crate::error::{EvalError, NotHeld, Refusal};
-use crate::eval::Origin;
+use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
 use crate::memo::dependency::{Dependency, NESTED, RESULT_ENCODING};
 use crate::node::Pending;
 use crate::node::activity::Reason;
 use crate::node::control::calls;
 use crate::node::streams::random_name;
-use crate::placement::{Place, tool_key};
+use crate::placement::{CallTerms, Place, Report, TakenCall, tool_key};
 use crate::record::RootKind;
-use crate::request::{AnswerFrom, Class};
+use crate::request::{Accept, AnswerFrom, Class, Request, Terms};
 use crate::stream::protocol::{Op, Outcome};
 
 const RAN_AGAIN: &str = "was given to a peer, and has run here as well; a peer finds no files, and \
-    must offer it with the same `max_age`, `accept`, variables and inner tools, and keeps what \
+    must offer it with the same variables and inner tools and no other `accept`, and keeps what \
     only this node has forgotten";
 const NOT_PLACED: &str = "has run here and not on its peer, which would not find the files that \
     earlier runs have read";
@@ -63,14 +63,14 @@ where
         let (offer, host) = (random_name()?, self.host.clone());
         let here = self.place(Place::Here).with_job(Arc::default());
         let tool = Self { workspace: Arc::new(nowhere(offer)), ..here };
-        host.call(calls::take_call(offer, key)).await?;
+        take_call(&host, offer, key).await?;
         let serve = async move {
             let mut serving = JoinSet::new();
             loop {
                 while serving.try_join_next().is_some() {}
-                match host.call(calls::take_call(offer, key)).await {
-                    Ok(Some((number, arguments))) => {
-                        serving.spawn(tool.clone().serve(offer, number, arguments));
+                match take_call(&host, offer, key).await {
+                    Ok(Some(call)) => {
+                        drop(serving.spawn(tool.on_terms_of(&call).serve(offer, call)))
                     }
                     Ok(None) => {}
                     // Another process may be taking the node over.
@@ -82,7 +82,22 @@ where
         Ok(Offered { _task: Pending::spawn(&self.host.runtime(), serve) })
     }
 
-    async fn serve(self, offer: ContentId, number: u64, arguments: Bytes) {
+    /// The same tool, which uses no answer that a peer's caller would reject.
+    fn on_terms_of(&self, call: &TakenCall) -> Self {
+        let (mut tool, terms) = (self.clone(), &call.terms);
+        tool.callers.adopt(call, &self.workspace);
+        if terms.accept != Accept::Members && self.host.accepted().is_none() {
+            tool.host = tool.host.accept(terms.accept.clone());
+        }
+        // If this clock is behind even that, the caller would reject a new answer too.
+        if let Some(age) = terms.not_before.and_then(|it| self.host.now().checked_sub(it)) {
+            let age = Duration::from_micros(age);
+            tool.host = tool.host.max_age(self.host.age_limit().map_or(age, |own| own.min(age)));
+        }
+        tool
+    }
+
+    async fn serve(self, offer: ContentId, TakenCall { number, arguments, .. }: TakenCall) {
         // Decoded and encoded again, because a peer's bytes need not be canonical.
         let arguments =
             encoding::decode::<A>(&arguments).ok().and_then(|it| Encoded::new(&it).ok());
@@ -203,6 +218,25 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         self.host.blocking(compare).await
     }
 
+    /// Ends with the answer to the first question, unless this node is to run the tool.
+    async fn run_in_place(
+        &self,
+        session: ContentId,
+        request: Request,
+        asked: &Asked,
+    ) -> Result<(Answer, Report), EvalError> {
+        let terms = CallTerms {
+            callers: self.callers.first_questions(),
+            not_before: self.host.age_limit().map(|age| Terms::earliest(asked.began, Some(age))),
+            ..CallTerms::default()
+        };
+        let on_terms = calls::place_tool(session, self.place, request.clone(), terms);
+        Ok(match self.host.call_if_known(on_terms).await? {
+            Some(placed) => placed,
+            None => self.host.call(calls::run(session, self.place, request, false)).await?,
+        })
+    }
+
     /// As `shared_answer`, once a peer has computed the result or this node has a free job.
     pub(super) async fn placed_answer(&self, asked: &Asked) -> Result<Answered, NoAnswer> {
         if self.callers.job.is_some() && self.may_run_here().await? {
@@ -219,9 +253,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         if let Some(watcher) = &self.watcher {
             watcher.send_replace(Source::Node(session));
         }
-        let run = calls::run(session, self.place, request, false);
         // The job is taken for as long as this call lasts.
-        let mut placing = Box::pin(host.call(run));
+        let mut placing = Box::pin(self.run_in_place(session, request, asked));
         let turn = async {
             while host.operate(session, None, Op::Wait).await.is_ok_and(|it| it != Outcome::Done) {}
         };
@@ -240,7 +273,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     }
                     Some(origin)
                 }
-                Err(error) => match EvalError::from(error) {
+                Err(error) => match error {
                     // The peer still uses an answer that this node has forgotten.
                     EvalError::NotHeld { why: NotHeld::Retracted, .. } => {
                         asked.missed.get_or_init(|| Reason::Unusable);
@@ -273,6 +306,18 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
         Ok((reply, fetched_from.filter(|_| origin != Origin::Computed).unwrap_or(origin), question))
     }
+}
+
+/// Renews an offer, and waits a moment for a peer's call.
+async fn take_call(
+    host: &Host,
+    offer: ContentId,
+    key: ContentId,
+) -> Result<Option<TakenCall>, EvalError> {
+    Ok(match host.call_if_known(calls::take_call(offer, key)).await? {
+        Some(call) => call,
+        None => host.call(calls::take_call_without_terms(offer, key)).await?,
+    })
 }
 
 /// The directory of a tool that runs for a peer.

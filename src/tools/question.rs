@@ -11,7 +11,6 @@
 //! Every question is an ordinary [`Request`], so nodes store and share its answer like any other.
 //! They store it with a *record*, whose *trace* lists what the tool read, one `Root` per item.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -25,7 +24,7 @@ use crate::error::{EvalError, LimitHit};
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{Dependency, Fingerprints};
-use crate::node::MAX_TOOL_DEPTH;
+use crate::placement::{MAX_TOOL_DEPTH, TakenCall};
 use crate::record::{Root, RootKind, RouteStep};
 use crate::reply::Reply;
 use crate::request::{Class, Code, Request};
@@ -174,6 +173,12 @@ impl CallStack {
         Self { has_incomplete_answer: Arc::default(), ..self }
     }
 
+    /// Puts the callers of a peer's call on an empty stack. Their directories are not known here.
+    pub(super) fn adopt(&mut self, call: &TakenCall, workspace: &Arc<Workspace>) {
+        self.calls = call.terms.callers.iter().map(|id| (*id, Arc::clone(workspace))).collect();
+        self.innermost = call.parent;
+    }
+
     /// Lets a run that is not on this stack wait for the next call. The stack waits for that run.
     #[cfg(feature = "cli")]
     pub(super) fn hold_up(&mut self, run: &Self) {
@@ -205,7 +210,7 @@ impl CallStack {
         Ok(self.innermost)
     }
 
-    pub(super) fn first_questions(&self) -> BTreeSet<ContentId> {
+    pub(super) fn first_questions<C: FromIterator<ContentId>>(&self) -> C {
         self.calls.iter().map(|(first, _)| *first).collect()
     }
 }

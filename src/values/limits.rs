@@ -33,6 +33,9 @@ pub use self::placement::*;
 pub use self::sizes::*;
 pub use self::transfers::*;
 
+/// The waiting questions that one message reports, in the search for circles.
+pub(crate) const MAX_WAITING: usize = 256;
+
 /// Deserializes a list of at most `MAX` items; for `#[serde(deserialize_with)]`. If the length
 /// prefix is larger, fails before allocating. Use it for items that are much larger in memory than
 /// on the wire, where a small message could otherwise exhaust memory.

@@ -50,7 +50,7 @@ pub(crate) use self::refutation::{Finding, LabelHash, ListHash, Refutation, Subj
 pub(crate) use self::retraction::{
     CheckedRetractions, Retraction, RetractionMessage, RetractionSummary, StoredRetractions,
 };
-pub(crate) use self::sharing::{MAX_WAITING, SharingMessage};
+pub(crate) use self::sharing::SharingMessage;
 use crate::bao::ChunkProof;
 use crate::id::{ContentId, Digest, EpochId, NodeId, Token};
 use crate::limits::{MAX_OUTPUT_FILES, MAX_RETRACTED, at_most};

@@ -353,8 +353,11 @@ impl Fabric {
         self.on_fetched(step, flight_id, from, &verified);
         let fingerprint = verified.record().request.fingerprint();
         let observed_at = verified.record().observed_at;
-        let reply = verified.reply().clone();
-        let delivery = Delivery { reply, origin: Origin::Peer(from), recorded: true };
+        let (reply, made_at) = (verified.reply().clone(), verified.record().made_at());
+        let delivery = |terms| {
+            let reply = reply.clone().for_caller(terms, made_at);
+            Delivery { reply, origin: Origin::Peer(from), recorded: true }
+        };
         // Even with the sender's permission, do not announce if this node already knows enough
         // holders.
         let may_announce = may_announce && self.connected_holders(fingerprint).len() < MAX_HOLDERS;
@@ -373,7 +376,7 @@ impl Fabric {
         self.drop_transfer(flight_id);
         self.resolve_waiters(step, flight_id, |waiter| {
             let stays = goes_on && waiter.follower.is_some();
-            (waiter.accepts_observed_at(observed_at) && !stays).then(|| Ok(delivery.clone()))
+            (waiter.accepts_observed_at(observed_at) && !stays).then(|| Ok(delivery(waiter.terms)))
         });
         if goes_on && let Some(ask) = self.open_ask_to(flight_id, from) {
             self.fail_ask(step, ask, AskFailure::NotAccepted);

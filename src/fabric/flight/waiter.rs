@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::error::{EvalError, LimitHit};
 use crate::fabric::CallerQuestion;
 use crate::fabric::time::TimerKey;
-use crate::id::NodeId;
+use crate::id::{ContentId, NodeId};
 use crate::message::AskId;
 use crate::record::Resolved;
 use crate::request::{AnswerFrom, Options, Terms};
@@ -33,6 +33,8 @@ pub(in crate::fabric) struct Waiter {
     pub(super) failure: Option<EvalError>,
     /// Whether the caller is itself a program that this node is evaluating.
     pub(super) is_nested: bool,
+    /// The question of that program.
+    pub(super) parent: Option<ContentId>,
     /// Set if the caller is a peer that waits for this node's evaluation: the peer and the id of
     /// its request.
     pub(super) follower: Option<(NodeId, AskId)>,
@@ -50,7 +52,11 @@ impl Waiter {
         deadline: Option<(TimerKey, Duration)>,
     ) -> Self {
         let (request, is_nested) = (question.request.clone(), question.is_nested);
-        Self { request, terms, deadline, is_nested, ..Self::without_request(answer_from) }
+        let parent = request.as_ref().and_then(|it| it.request.options.parent);
+        // A mere lookup brings its request only to name its parent.
+        let request =
+            request.filter(|_| parent.is_none() || question.answer_from != AnswerFrom::HeldOnly);
+        Self { request, terms, deadline, is_nested, parent, ..Self::without_request(answer_from) }
     }
 
     /// A peer that waits for this node's evaluation.
@@ -72,6 +78,7 @@ impl Waiter {
             deadline: None,
             failure: None,
             is_nested: false,
+            parent: None,
             follower: None,
             waiting_questions: Vec::new(),
             is_placeholder: false,

@@ -34,7 +34,7 @@ use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{Items, StreamCall, StreamResponse};
 use crate::node::trust::{AnswerTime, OwnLabels, PartAnswer, Producer, TrustCall, TrustResponse};
 use crate::node::{Copies, Forget};
-use crate::placement::{Offer, Place, Report};
+use crate::placement::{CallTerms, Offer, Place, Report, TakenCall};
 use crate::record::{Evaluated, Record};
 use crate::request::{Accept, Class, Engine, Label, Name, Request, Terms};
 use crate::slot::{Reconciled, Registration, SlotKind};
@@ -350,8 +350,28 @@ pub(crate) fn workers(asks_peers: bool) -> Typed<Vec<(NodeId, Offer, u32)>> {
     stream!(StreamCall::Workers { asks_peers }, StreamResponse::Workers(workers) => workers)
 }
 
-pub(crate) fn take_call(offer: ContentId, key: ContentId) -> Typed<Option<(u64, Bytes)>> {
-    stream!(StreamCall::Take { offer, key }, StreamResponse::Call(call) => call)
+pub(crate) fn place_tool(
+    session: ContentId,
+    place: Place,
+    request: Request,
+    terms: CallTerms,
+) -> Typed<(Answer, Report)> {
+    let call = Call::PlaceTool { session, place, request: Box::new(request), terms };
+    typed!(call, Response::Stream(StreamResponse::Answer(answer, report)) => (*answer, *report))
+}
+
+pub(crate) fn take_call(offer: ContentId, key: ContentId) -> Typed<Option<TakenCall>> {
+    typed!(Call::TakeTool { offer, key }, Response::Taken(call) => call)
+}
+
+/// For a node of version 13.
+pub(crate) fn take_call_without_terms(
+    offer: ContentId,
+    key: ContentId,
+) -> Typed<Option<TakenCall>> {
+    stream!(StreamCall::Take { offer, key }, StreamResponse::Call(call) => {
+        call.map(|(number, arguments)| TakenCall { number, arguments, ..TakenCall::default() })
+    })
 }
 
 pub(crate) fn finish_call(offer: ContentId, number: u64, error: Option<String>) -> Typed<()> {

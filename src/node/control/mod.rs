@@ -29,6 +29,7 @@ pub(crate) use self::protocol::{Call, Response};
 pub(crate) use self::server::ControlServer;
 #[cfg(feature = "sim")]
 pub(super) use self::server::serve_in_memory;
+use super::streams::StreamCall;
 use super::{COMMIT, Node};
 use crate::eval::Eval;
 
@@ -162,6 +163,11 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::Clients => Response::Clients(node.inner.clients.state.borrow().connected.clone()),
         Call::Names => Response::Names(node.inspect(|driver| driver.fabric.names()).await?),
         Call::Stream(call) => Response::Stream(node.stream_call(call).await?),
+        Call::PlaceTool { session, place, request, terms } => {
+            let run = StreamCall::Run { session, place, request, has_input: false };
+            Response::Stream(node.stream_call_on_terms(run, terms).await?)
+        }
+        Call::TakeTool { offer, key } => Response::Taken(node.take_call(offer, key).await?),
         Call::Activity(call) => Response::Activity(node.activity_call(&call).await?),
         Call::Retract(id, answer) => node.retract(id, answer).await.map(|()| Response::Done)?,
         #[cfg(feature = "net")]

@@ -44,7 +44,7 @@ use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{StreamCall, StreamResponse};
 use crate::node::trust::{TrustCall, TrustResponse};
 use crate::node::{Copies, FleetError, Forget};
-use crate::placement::Place;
+use crate::placement::{CallTerms, Place, TakenCall};
 use crate::record::{Evaluated, Record};
 use crate::reply::BlobRef;
 use crate::request::{Accept, Name, Request, Terms};
@@ -146,6 +146,10 @@ pub(crate) enum Call {
     Bucket(BucketCall),
     /// The member that the setting `home` names.
     Home,
+    /// As [`StreamCall::Run`], for the call of a tool.
+    PlaceTool { session: ContentId, place: Place, request: Box<Request>, terms: CallTerms },
+    /// As [`StreamCall::Take`], but the call comes with its terms.
+    TakeTool { offer: ContentId, key: ContentId },
 }
 
 impl Call {
@@ -168,6 +172,8 @@ impl Call {
             | Self::Trust(_)
             | Self::Bucket(_)
             | Self::Home
+            | Self::PlaceTool { .. }
+            | Self::TakeTool { .. }
             | Self::Delay(..)
             | Self::DeviceClass(..) => 14,
             _ => OLDEST_VERSION,
@@ -221,6 +227,7 @@ pub(crate) enum Response {
     DeviceClass(Name),
     Bucket(BucketResponse),
     Home(NodeId),
+    Taken(Option<TakenCall>),
 }
 
 /// Why a node did not do what a client asked.

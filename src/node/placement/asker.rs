@@ -10,17 +10,19 @@ use super::Ticket;
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest, NodeId};
-use crate::limits::MAX_WORK_BYTES;
-use crate::node::rpc::no_stream;
+use crate::limits::{MAX_WAITING, MAX_WORK_BYTES};
+use crate::node::rpc::{PeerOp, no_stream};
 use crate::node::streams::{
     ANNOUNCEMENT_TIME, Location, Opened, StreamCall, StreamResponse, random_name,
 };
 use crate::node::{Node, spawn};
-use crate::placement::{Bounds, Need, Place, Report, Setback, Task, find_node};
+use crate::placement::{
+    Bounds, CallTerms, MAX_TOOL_DEPTH, Need, Place, Report, Setback, Task, find_node,
+};
 use crate::record::Resolved;
 use crate::reply::Payload;
 use crate::request::{Accept, AnswerFrom, Engine, Options, Request, Slot};
-use crate::stream::protocol::{Caller, Op, Outcome, PeerRequest};
+use crate::stream::protocol::{Caller, Op, Outcome, PeerRequest, ToolOp};
 
 /// How an attempt on one node has failed. Without a setback, no other node is tried.
 type Failed = (Option<Setback>, EvalError);
@@ -33,6 +35,7 @@ impl Node {
         place: Place,
         request: Request,
         has_input: bool,
+        terms: CallTerms,
     ) -> Result<(Answer, Report), EvalError> {
         if has_input && request.inputs.contains_key(&Slot::Stdin) {
             return Err(Refusal::Arguments("the request has an input already".to_owned()).into());
@@ -61,7 +64,7 @@ impl Node {
             if !has_input && let Some(answer) = self.cached_answer(&opened, id, &resolved).await? {
                 return Ok((answer, Report::default()));
             }
-            self.try_nodes(&opened, self.ticket(id), only, &resolved).await
+            self.try_nodes(&opened, self.ticket(id, terms), only, &resolved).await
         };
         tokio::select! {
             biased;
@@ -165,7 +168,15 @@ impl Node {
             return Ok(None);
         }
         opened.move_to(Location::Here(id, None));
-        let getting = self.get_accepted(id, options.accept.clone().unwrap_or_default());
+        let getting = async {
+            if options.parent.is_none() {
+                return self.get_accepted(id, options.accept.clone().unwrap_or_default()).await;
+            }
+            // With its parent, so that it waits in no circle.
+            let mut lookup = resolved.clone();
+            lookup.request.options.answer_from = AnswerFrom::HeldOnly;
+            Box::pin(self.answer_resolved(id, Arc::new(lookup))).await
+        };
         // This may join a run with a higher limit. The attempt that follows brings its own.
         let patience = options.cpu.map(|cpu| cpu.max(MIN_LOOKUP_TIME));
         let Ok(found) = within(options.timeout, within(patience, getting)).await? else {
@@ -175,6 +186,8 @@ impl Node {
             Err(EvalError::NotHeld { .. }) if options.answer_from != AnswerFrom::HeldOnly => {
                 Ok(None)
             }
+            // That run waits for this caller. It may have other files, and so be no recursion.
+            Err(EvalError::Limit(LimitHit::Depth { .. })) if options.parent.is_some() => Ok(None),
             found => found.map(Some),
         }
     }
@@ -244,14 +257,21 @@ impl Node {
         loop {
             if !has_candidate() {
                 if may_leave {
-                    self.update_offers(began).await;
+                    let node = self.clone();
+                    let updating = async move { node.update_offers(began).await };
+                    // A member that does not respond must not hold up a task that another takes.
+                    tokio::select! {
+                        biased;
+                        node = &mut assigned => return node.ok(),
+                        _ = spawn(&self.inner.runtime, updating) => {}
+                    }
                 }
                 if let Some(peer) = only
                     && may_leave
                     && !has_candidate()
                 {
-                    let offered = self.call_peer_patiently(peer, no_stream(), Op::Offer).await;
-                    if let Outcome::Offer(offer) = offered {
+                    let offered = self.call_peer_patiently(peer, no_stream(), Op::Offer.into());
+                    if let Outcome::Offer(offer) = offered.await {
                         self.dispatch(|state| state.dispatcher.set_offer(peer, offer));
                     }
                 }
@@ -320,7 +340,7 @@ impl Node {
         request: &Request,
     ) -> Result<(Answer, Report), Failed> {
         let kept = self.keep_output_on(peer, ticket.id, request);
-        let evaluating = self.evaluate_on_peer(opened, peer, is_only, request.clone());
+        let evaluating = self.evaluate_on_peer(opened, ticket, peer, is_only, request.clone());
         let evaluated = within(request.options.timeout, evaluating).await;
         let evaluated = evaluated.map_err(|error| (None, error)).flatten();
         kept.end(evaluated.as_ref().err().map(|(_, error)| error));
@@ -350,7 +370,7 @@ impl Node {
 
     /// Opens a session again once its tool is offered. The tool's process may have outlived the
     /// peer's node, and go on with the run.
-    async fn rejoin(&self, peer: NodeId, name: ContentId, open: Option<Op>) -> bool {
+    async fn rejoin(&self, peer: NodeId, name: ContentId, open: Option<PeerOp>) -> bool {
         let Some(open) = open else { return false };
         let opening = async {
             while self.call_peer(peer, name, open.clone()).await != Outcome::Done {
@@ -360,24 +380,44 @@ impl Node {
         timeout(REJOIN_TIME, opening).await.is_ok()
     }
 
+    /// What the call of a tool takes along. `None` for other requests.
+    fn terms_for_peer(&self, ticket: &Ticket, request: &Request) -> Option<CallTerms> {
+        let mut accept = request.options.accept.clone().unwrap_or_default();
+        if let Accept::Only(nodes) = &mut accept {
+            nodes.insert(self.id());
+        }
+        let is_tool = request.program.engine == Engine::Tool;
+        is_tool.then(|| CallTerms { accept, ..ticket.terms.clone() })
+    }
+
+    /// The operation that waits for a session on a peer. Fails if that waits for its own caller.
+    async fn next_wait(
+        &self,
+        name: ContentId,
+        parent: Option<ContentId>,
+    ) -> Result<PeerOp, EvalError> {
+        let Some(parent) = parent else { return Ok(Op::Wait.into()) };
+        let waiting =
+            self.inspect(move |it| it.fabric.questions_waiting_for(it.clock.now(), vec![parent]));
+        // A busy loop only delays the search.
+        let mut waiting = waiting.await.unwrap_or_default();
+        if !waiting.insert(name.fingerprint()) {
+            return Err(LimitHit::Depth { bound: MAX_TOOL_DEPTH as u64 }.into());
+        }
+        Ok(PeerOp::Tool(ToolOp::Wait(waiting.into_iter().take(MAX_WAITING).collect())))
+    }
+
     /// Ends when the peer has recorded the answer. `is_only` says that no other node may take over.
     async fn evaluate_on_peer(
         &self,
         opened: &Opened,
+        ticket: &Ticket,
         peer: NodeId,
         is_only: bool,
         request: Request,
     ) -> Result<(Digest, Bounds), Failed> {
-        struct CancelOnDrop<'a>(Option<(&'a Node, ContentId, NodeId)>);
-        impl Drop for CancelOnDrop<'_> {
-            fn drop(&mut self) {
-                let Some((node, name, peer)) = self.0 else { return };
-                let asker = node.clone();
-                let cancel = async move { asker.call_peer(peer, name, Op::Cancel).await };
-                spawn(&node.inner.runtime, cancel);
-            }
-        }
-        let may_rejoin = is_only && request.program.engine == Engine::Tool;
+        let (terms, parent) = (self.terms_for_peer(ticket, &request), request.options.parent);
+        let may_rejoin = is_only && terms.is_some();
         let is_shader = request.program.engine == Engine::Gpu;
         let request = self.lend_payloads(opened, peer, request).await.map_err(|it| (None, it))?;
         let request = PeerRequest::try_from(request).map_err(|error| (None, error.into()))?;
@@ -391,7 +431,10 @@ impl Node {
                 self.call_peer(peer, name, op).await
             }
         };
-        let open = Op::Open(request.into(), has_input);
+        let open = match terms {
+            Some(terms) => PeerOp::Tool(ToolOp::Open(request.into(), terms)),
+            None => Op::Open(request.into(), has_input).into(),
+        };
         let mut reopen = may_rejoin.then(|| open.clone());
         let setback = match call(open).await {
             Outcome::Done => None,
@@ -406,7 +449,7 @@ impl Node {
         }
         opened.move_to(Location::Peer(peer, name));
         loop {
-            match call(Op::Wait).await {
+            match call(self.next_wait(name, parent).await.map_err(|it| (None, it))?).await {
                 Outcome::Pending => {}
                 Outcome::Answered(digest, limits) => return Ok((digest, limits)),
                 // A peer that does not know the session has restarted.
@@ -423,6 +466,18 @@ impl Node {
                 }
             }
         }
+    }
+}
+
+/// Gives up the session of this name on a peer.
+struct CancelOnDrop<'a>(Option<(&'a Node, ContentId, NodeId)>);
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        let Some((node, name, peer)) = self.0 else { return };
+        let asker = node.clone();
+        let cancel = async move { asker.call_peer(peer, name, Op::Cancel).await };
+        spawn(&node.inner.runtime, cancel);
     }
 }
 

@@ -26,7 +26,7 @@ use self::payloads::PayloadCache;
 use self::tools::OfferedTool;
 use super::{Node, NodeBuilder};
 use crate::id::{ContentId, NodeId};
-use crate::placement::{Bounds, DEVICE, Dispatcher, OPEN, Offer};
+use crate::placement::{Bounds, CallTerms, DEVICE, Dispatcher, OPEN, Offer};
 use crate::request::Name;
 
 /// A node's settings and state for placement.
@@ -111,6 +111,8 @@ struct Ticket {
     node: Node,
     id: ContentId,
     number: u64,
+    /// Empty unless the task is a tool's call.
+    terms: CallTerms,
 }
 
 impl Drop for Ticket {
@@ -124,10 +126,10 @@ impl Drop for Ticket {
 }
 
 impl Node {
-    fn ticket(&self, id: ContentId) -> Ticket {
+    fn ticket(&self, id: ContentId, terms: CallTerms) -> Ticket {
         let mut state = self.inner.placement.state();
         state.next_number += 1;
-        Ticket { node: self.clone(), id, number: state.next_number }
+        Ticket { node: self.clone(), id, number: state.next_number, terms }
     }
 
     /// Changes the state, and then hands out the jobs that are free.

@@ -7,23 +7,25 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::error::EvalError;
+use crate::fabric::ExtendedInput;
 use crate::id::ContentId;
-use crate::node::Node;
-use crate::placement::tool_key;
+use crate::node::driver::Event;
+use crate::node::{Node, Pending};
+use crate::placement::{CallTerms, TakenCall, tool_key};
 use crate::request::{Request, Slot, Source};
+use crate::stream::protocol::Caller;
 
 /// One process's offer of a tool.
 pub(super) struct OfferedTool {
     /// See [`tool_key`].
     key: ContentId,
-    /// The number and arguments of each call that has not been taken.
-    calls: mpsc::Sender<(u64, Bytes)>,
-    next_call: tokio::sync::Mutex<mpsc::Receiver<(u64, Bytes)>>,
+    /// The calls that have not been taken.
+    calls: mpsc::Sender<TakenCall>,
+    next_call: tokio::sync::Mutex<mpsc::Receiver<TakenCall>>,
     state: Mutex<State>,
 }
 
@@ -56,7 +58,13 @@ impl Node {
         &self,
         offer: ContentId,
         key: ContentId,
-    ) -> Option<(u64, Bytes)> {
+    ) -> Result<Option<TakenCall>, EvalError> {
+        // For the reasons of `stream_call`.
+        let node = self.unguarded();
+        Pending::spawn(&self.inner.runtime, async move { node.next_call(offer, key).await }).await
+    }
+
+    async fn next_call(&self, offer: ContentId, key: ContentId) -> Option<TakenCall> {
         let known = self.inner.placement.state().tools.get(&offer).cloned();
         let Some(tool) = known else {
             let (calls, next_call) = mpsc::channel(MAX_QUEUED_CALLS);
@@ -82,9 +90,21 @@ impl Node {
         }
     }
 
-    pub(super) async fn run_offered_tool(&self, request: Arc<Request>) -> Result<(), EvalError> {
+    /// Tells the fabric what waits for a peer's call. The peer repeats that, so it may be lost.
+    pub(in crate::node) fn note_waiting(&self, from: Caller, session: ContentId, all: Vec<u64>) {
+        if self.inner.streams.session(session, from).is_some() {
+            drop(self.inner.events.try_send(Event::Extended(ExtendedInput::Waiting(session, all))));
+        }
+    }
+
+    pub(super) async fn run_offered_tool(
+        &self,
+        session: ContentId,
+        request: &Request,
+        terms: CallTerms,
+    ) -> Result<(), EvalError> {
         let withdrawn = || EvalError::Failed("the tool is no longer offered".to_owned());
-        let key = tool_key(&request);
+        let key = tool_key(request);
         let tools: Vec<_> = self.inner.placement.state().tools.values().cloned().collect();
         let offers = tools.into_iter().filter(|tool| tool.key == key && tool.is_alive());
         let tool = offers.max_by_key(|tool| tool.with(|it| it.asked_at)).ok_or_else(withdrawn)?;
@@ -99,7 +119,9 @@ impl Node {
             state.last_number
         });
         let arguments = arguments.bytes().cloned().unwrap_or_default();
-        tool.calls.try_send((number, arguments)).map_err(|_| withdrawn())?;
+        let parent = (!terms.callers.is_empty()).then_some(session);
+        let call = TakenCall { number, arguments, terms, parent };
+        tool.calls.try_send(call).map_err(|_| withdrawn())?;
         while tool.is_alive() {
             if let Ok(error) = timeout(WAIT, &mut finished).await {
                 return error

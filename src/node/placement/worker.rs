@@ -2,7 +2,6 @@
 //!
 //! Invariant: a peer's request is never placed on a third node.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -14,8 +13,8 @@ use crate::id::{ContentId, NodeId};
 use crate::node::redaction::Redaction;
 use crate::node::streams::{Location, Opened};
 use crate::node::{Node, spawn};
-use crate::placement::{Bounds, DEVICE, Need, OPEN, Offer};
-use crate::request::{Engine, Request};
+use crate::placement::{Bounds, CallTerms, DEVICE, Need, OPEN, Offer};
+use crate::request::{Accept, Engine, Request};
 use crate::stream::protocol::{Caller, Outcome};
 
 impl Node {
@@ -61,6 +60,7 @@ impl Node {
         name: ContentId,
         mut request: Request,
         has_input: bool,
+        terms: CallTerms,
     ) -> Outcome {
         // Only recorded answers reach peers.
         if !request.class.is_memoised() {
@@ -74,14 +74,15 @@ impl Node {
             limits = limits.within(self.inner.placement.wasm_bounds);
         }
         limits.apply(&mut request.options);
-        let (opened, ticket) = match self.admit_for_peer(peer, name, &request, has_input).await {
+        let admitted = self.admit_for_peer(peer, name, &request, has_input, terms).await;
+        let (opened, ticket) = match admitted {
             Ok(admitted) => admitted,
             Err(error) => return failure(error),
         };
         spawn(&self.inner.runtime, async move {
             let (node, session) = (ticket.node.clone(), &opened.session);
             let running = async {
-                let answer = Box::pin(node.run_for_peer(&opened, peer, ticket.id, request)).await;
+                let answer = Box::pin(node.run_for_peer(&opened, peer, &ticket, request)).await;
                 drop(ticket);
                 let answered = |answer: Answer| Outcome::Answered(answer.reply.answer(), limits);
                 session.outcome.send_replace(answer.map_or_else(failure, answered));
@@ -105,13 +106,14 @@ impl Node {
         name: ContentId,
         request: &Request,
         has_input: bool,
+        terms: CallTerms,
     ) -> Result<(Opened, Ticket), EvalError> {
         let offer = self.own_offer().await;
         if let Some(refusal) = Need::of(request).unmet_by(&offer) {
             return Err(refusal.into());
         }
         self.admit(request)?;
-        let ticket = self.ticket(request.id()?);
+        let ticket = self.ticket(request.id()?, terms);
         // This runs on the node's one thread, so no other peer takes the job in between.
         if self.free_jobs() == 0 {
             return Err(EvalError::Busy { what: "jobs".to_owned(), bound: offer.jobs.into() });
@@ -124,14 +126,24 @@ impl Node {
         &self,
         opened: &Opened,
         peer: NodeId,
-        id: ContentId,
+        ticket: &Ticket,
         mut request: Request,
     ) -> Result<Answer, EvalError> {
+        let id = ticket.id;
         self.fetch_payloads(peer, opened.name, &mut request).await?;
         if request.program.engine == Engine::Tool {
             opened.move_to(Location::Here(id, None));
-            self.run_offered_tool(Arc::new(request)).await?;
-            return self.get(id).await;
+            let mut terms = ticket.terms.clone();
+            if self.inner.accept != Accept::Members {
+                // The caller's must not take the place of this node's own.
+                terms.accept = self.inner.accept.clone();
+            }
+            self.run_offered_tool(opened.name, &request, terms.clone()).await?;
+            return match self.get_accepted(id, terms.accept).await {
+                // The tool has its own `accept`, or its process is too old to know the caller's.
+                Err(EvalError::NotHeld { .. }) => self.get(id).await,
+                found => found,
+            };
         }
         // A GPU request would otherwise be passed on if the device fails.
         request.options.compute_locally = request.program.engine == Engine::Gpu;

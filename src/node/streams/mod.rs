@@ -36,7 +36,7 @@ use super::{Node, Pending, unix_micros};
 use crate::error::{EvalError, Refusal};
 use crate::eval::Answer;
 use crate::id::{ContentId, NodeId};
-use crate::placement::{Offer, Place, Report};
+use crate::placement::{CallTerms, Offer, Place, Report};
 use crate::request::{Accept, Request};
 use crate::stream::protocol::{Caller, Op, Outcome};
 use crate::stream::{Limits, Metadata, Profile, Stats};
@@ -141,12 +141,26 @@ impl Streams {
 impl Node {
     /// Carries a call out on the node's own runtime, since the caller's may have no timers.
     pub(super) async fn stream_call(&self, call: StreamCall) -> Result<StreamResponse, EvalError> {
-        // This handle must not keep the node alive: it could not stop on its own thread.
-        let node = self.unguarded();
-        Pending::spawn(&self.inner.runtime, async move { node.carry_out(call).await }).await?
+        self.stream_call_on_terms(call, CallTerms::default()).await
     }
 
-    async fn carry_out(&self, call: StreamCall) -> Result<StreamResponse, EvalError> {
+    /// As [`Self::stream_call`]. The terms are for a `Run` of a tool.
+    pub(super) async fn stream_call_on_terms(
+        &self,
+        call: StreamCall,
+        terms: CallTerms,
+    ) -> Result<StreamResponse, EvalError> {
+        // This handle must not keep the node alive: it could not stop on its own thread.
+        let node = self.unguarded();
+        Pending::spawn(&self.inner.runtime, async move { node.carry_out(call, terms).await })
+            .await?
+    }
+
+    async fn carry_out(
+        &self,
+        call: StreamCall,
+        terms: CallTerms,
+    ) -> Result<StreamResponse, EvalError> {
         let answered =
             |(answer, report)| StreamResponse::Answer(Box::new(answer), Box::new(report));
         let or_default = |accept: Option<Accept>| accept.unwrap_or(self.inner.accept.clone());
@@ -158,7 +172,8 @@ impl Node {
             }
             StreamCall::Run { session, place, request, has_input } => {
                 let count = self.counter(&request);
-                let placed = Box::pin(self.place(session, place, *request, has_input)).await?;
+                let placing = self.place(session, place, *request, has_input, terms);
+                let placed = Box::pin(placing).await?;
                 count(&placed.0, matches!(placed.1.node, Some(node) if node != self.id()));
                 answered(placed)
             }
@@ -178,7 +193,8 @@ impl Node {
                 StreamResponse::Workers(self.workers(asks_peers).await)
             }
             StreamCall::Take { offer, key } => {
-                StreamResponse::Call(self.take_call(offer, key).await)
+                let call = self.take_call(offer, key).await?;
+                StreamResponse::Call(call.map(|it| (it.number, it.arguments)))
             }
             StreamCall::Finish { offer, number, error } => {
                 self.finish_call(offer, number, error);

@@ -113,7 +113,7 @@ impl Drop for Opened {
 }
 
 impl Streams {
-    pub(super) fn session(&self, name: ContentId, caller: Caller) -> Option<Arc<Session>> {
+    pub(in crate::node) fn session(&self, name: ContentId, caller: Caller) -> Option<Arc<Session>> {
         self.state().sessions.get(&name).filter(|session| session.opener == caller).cloned()
     }
 

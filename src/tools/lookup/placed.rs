@@ -47,7 +47,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             return Ok(None);
         }
         let ((id, expired), not_before) = (old.key(), Terms::earliest(asked.began, max_age));
-        let terms = Terms { is_paid: true, not_before, ..Terms::default() };
+        let terms = Terms { is_paid: true, not_before, wants_date: true, ..Terms::default() };
         let found = self.host.answer_on_terms(id, self.host.accepted(), terms).await?;
         let Some(answer) = found.filter(|it| Dependency::decode_list(&it.reply).is_none()) else {
             return Ok(None);

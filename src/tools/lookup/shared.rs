@@ -176,9 +176,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 not_before,
                 is_resumed: self.is_resumed,
                 is_announced: false,
+                wants_date: not_before > 0 || self.host.age_limit().is_some(),
             };
             let found = self.lookup_or_claim(&question, terms).await;
-            let answer = match answer_or_turn(found)? {
+            let mut answer = match answer_or_turn(found)? {
                 Ok(answer) => answer,
                 // A run that adds a dependency would end beyond what a lookup walks.
                 Err(Turn::Ours(claim)) if question.lists.len() + 1 >= MAX_CHAIN_LEN => {
@@ -191,6 +192,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 if question.request.class == Class::Observed {
                     replaceable.get_or_insert_with(|| question.clone());
                 }
+                // The question keeps the list for a renewal, which must not get this date.
+                answer.reply.facts.fuel = None;
                 let next = self.next_question(&question, list).await?;
                 (question, not_before) = (next.after(&question, &answer.reply), 0);
                 continue;
@@ -225,7 +228,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     let after = match self.host.time_after(&hit.answer).await? {
                         Some(after) if after > not_before => after,
                         // Only one that could not be written comes a second time.
-                        _ if undated.replace(hit.key()) == Some(hit.key()) => self.host.now(),
+                        _ if undated.replace(hit.key()) == Some(hit.key()) => {
+                            let date = hit.answer.reply.facts.date().unwrap_or(0);
+                            self.host.now().max(date.saturating_add(1))
+                        }
                         _ => not_before,
                     };
                     earliest.max(after).max(not_before)

@@ -12,6 +12,7 @@ use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest};
 use crate::placement::Place;
+use crate::record::Record;
 use crate::reply::Reply;
 use crate::request::{Accept, Class, Terms};
 use crate::tools::Tool;
@@ -119,11 +120,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         if answer.reply.facts.made_at(earliest) < earliest {
             return Ok(true);
         }
-        let Some(record) = host.record_or_successor(answer).await? else { return Ok(false) };
-        if record.age(self.host.now()).is_none() {
+        let record = host.record_or_successor(answer).await?;
+        let date = answer.reply.facts.date().max(record.as_ref().map(Record::made_at));
+        if date.is_some_and(|date| Record::age_since(date, self.host.now()).is_none()) {
             self.checked_identity()?.warn_once(FROM_THE_FUTURE);
             return Ok(true);
         }
+        let Some(record) = record else { return Ok(false) };
         let is_its_own = record.answer() == answer.reply.answer();
         Ok(is_its_own && record.has_real_time() && record.made_at() < earliest)
     }
@@ -178,6 +181,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let terms = Terms {
             is_paid: self.asks_all_members() || used.is_list,
             not_before,
+            wants_date: used.max_age.is_some(),
             ..Terms::default()
         };
         // Another `accept` may lead to another record.

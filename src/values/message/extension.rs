@@ -51,12 +51,15 @@ impl Extension {
     /// The first protocol version that has this message.
     pub(crate) fn since(&self) -> u16 {
         match self {
+            Self::Stream(StreamMessage::ToolOp(..))
+            | Self::Sharing(_)
+            | Self::Labels(_)
+            | Self::Keeping(_) => SHARING_PROTOCOL,
             Self::Build(_)
             | Self::Name(_)
             | Self::Stream(_)
             | Self::Retractions(_)
             | Self::Listing(_) => EXTENDED_PROTOCOL,
-            Self::Sharing(_) | Self::Labels(_) | Self::Keeping(_) => SHARING_PROTOCOL,
         }
     }
 }

@@ -4,10 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::AskId;
 use crate::id::ContentId;
-use crate::limits::at_most;
-
-/// The length of the list in [`SharingMessage::Waiting`].
-pub(crate) const MAX_WAITING: usize = 256;
+use crate::limits::{MAX_WAITING, at_most};
 
 /// A message between nodes that may want the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

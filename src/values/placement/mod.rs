@@ -7,6 +7,7 @@
 #![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports, reason = "used by nodes"))]
 
 mod dispatcher;
+mod tools;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::dispatcher::{Dispatcher, Setback, Task};
+pub(crate) use self::tools::{CallTerms, MAX_TOOL_DEPTH, TakenCall};
 use crate::error::Refusal;
 use crate::id::{ContentId, NodeId};
 use crate::request::{Class, Code, Engine, Name, Options, Request};

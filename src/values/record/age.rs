@@ -13,7 +13,8 @@
 use std::time::Duration;
 
 use super::Record;
-use crate::reply::Facts;
+use crate::reply::{Facts, Reply};
+use crate::request::Terms;
 
 /// By how much the clocks of members may differ, as in `evalmesh doctor`.
 const MAX_CLOCK_DIFFERENCE: u64 = 30_000_000;
@@ -56,7 +57,22 @@ impl Record {
     }
 }
 
+impl Reply {
+    /// Adds [`Record::made_at`] if the caller wants that. Such a reply must not be recorded again.
+    pub(crate) fn for_caller(mut self, terms: Terms, made_at: u64) -> Self {
+        if terms.wants_date {
+            self.facts.fuel = Some(made_at);
+        }
+        self
+    }
+}
+
 impl Facts {
+    /// [`Record::made_at`], if they have it.
+    pub(crate) fn date(&self) -> Option<u64> {
+        self.fuel.filter(|time| *time >= EARLIEST_TIME)
+    }
+
     /// [`Record::made_at`] for the record of these facts.
     pub(crate) fn made_at(&self, observed_at: u64) -> u64 {
         real_time(self.fuel, observed_at)

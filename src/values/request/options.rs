@@ -132,6 +132,8 @@ pub(crate) struct Terms {
     pub(crate) is_resumed: bool,
     /// The answer would be an old one, so peers that have not announced it are not asked.
     pub(crate) is_announced: bool,
+    /// A recorded reply comes with its date. The node may not keep the record that has it.
+    pub(crate) wants_date: bool,
 }
 
 impl Terms {

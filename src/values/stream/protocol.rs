@@ -13,9 +13,9 @@ use super::limits::MAX_FRAMES_IN_FLIGHT;
 use super::{Channel, Fault, Limit, Metadata, Profile, Stats};
 use crate::error::{EvalError, PEER_SILENT, Refusal, RequestError};
 use crate::id::{ContentId, Digest, NodeId};
-use crate::limits::{MAX_INPUTS, at_most};
+use crate::limits::{MAX_INPUTS, MAX_WAITING, at_most};
 use crate::payload::{BlobRef, Payload};
-use crate::placement::{Bounds, Offer};
+use crate::placement::{Bounds, CallTerms, Offer};
 use crate::request::{AnswerFrom, Class, Name, Program, Request, Slot, Source};
 
 /// A message between nodes. The caller chooses the number, and the outcome repeats it.
@@ -25,6 +25,35 @@ pub(crate) enum StreamMessage {
     /// [`Op::Open`] gave it.
     Op(u64, ContentId, Op),
     Outcome(u64, Outcome),
+    /// As `Op`. Only peers of protocol 11 can read it.
+    ToolOp(u64, ContentId, ToolOp),
+}
+
+impl StreamMessage {
+    /// What a peer of protocol 10 gets, if it could not read this message.
+    #[cfg(feature = "node")]
+    pub(crate) fn for_older_peer(&self) -> Option<Self> {
+        let Self::ToolOp(number, name, op) = self else { return None };
+        Some(Self::Op(*number, *name, op.plain()))
+    }
+}
+
+/// An operation on the call of a tool. [`Op`] cannot grow, since the control socket has it too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ToolOp {
+    Open(Box<PeerRequest>, CallTerms),
+    /// With the fingerprints of all that waits for the call; see `fabric::flight::lease::circles`.
+    Wait(#[serde(deserialize_with = "at_most::<MAX_WAITING, _, _>")] Vec<u64>),
+}
+
+impl ToolOp {
+    /// The operation that it extends.
+    pub(crate) fn plain(&self) -> Op {
+        match self {
+            Self::Open(request, _) => Op::Open(request.clone(), false),
+            Self::Wait(_) => Op::Wait,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -75,3 +75,22 @@ fn a_full_disk_hardly_delays_a_fresh_answer_of_a_peer() {
         }
     });
 }
+
+#[test]
+fn an_answer_from_the_future_has_no_age_even_if_it_cannot_be_stored() {
+    for is_nested in [false, true] {
+        sim::fleet(2).seeds(1).time_limit(110 * SECOND).run(async |fleet| {
+            fleet.fill_disk(0);
+            fleet.jump_clock(1, 3600);
+            for (node, value) in [(1, 1), (0, 2)] {
+                let ask = fleet.spawn(node, move |host: Host| async move {
+                    sleep(50 * SECOND).await;
+                    let price = price(&host, value).max_age(40 * SECOND);
+                    let tool = if is_nested { quote(&host, price, 0) } else { price };
+                    tool.call(&()).await.unwrap().value
+                });
+                assert_eq!(ask.join().await, value);
+            }
+        });
+    }
+}

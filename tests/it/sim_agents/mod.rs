@@ -11,6 +11,7 @@ mod generated;
 mod node_logic;
 mod paid;
 mod placed;
+mod placed_terms;
 mod planted;
 mod replaced;
 mod settling;

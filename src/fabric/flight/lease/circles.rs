@@ -4,14 +4,22 @@
 //! its own, and those that it has heard of from the followers of the evaluations that asked it. So
 //! a question travels along the waits, as in edge chasing (Chandy, Misra and Haas). If it comes
 //! back, the flight stops following and computes. The circle is then on one node, which refuses it.
+//!
+//! A nested call that is placed on a peer takes part under the name of its session, which is its
+//! parent there. If that name comes back, the call fails.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::fabric::flight::{Compute, Flight};
-use crate::fabric::{Fabric, FlightId, Step};
+use crate::fabric::{Fabric, FlightId, Step, Time};
 use crate::id::{ContentId, NodeId};
-use crate::message::{AskId, Extension, MAX_WAITING, SharingMessage};
+use crate::limits::MAX_WAITING;
+use crate::message::{AskId, Extension, SharingMessage};
 use crate::request::Accept;
+
+/// The caller of a placed call repeats its report once a second.
+const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 
 impl Fabric {
     /// Passes the waiting questions on, and breaks the circles that they show.
@@ -22,7 +30,7 @@ impl Fabric {
             if flight.parents().next().is_none() {
                 continue;
             }
-            let mut waiting = self.questions_waiting_for(flight);
+            let mut waiting = self.questions_waiting_for(step.now, flight.parents().collect());
             if waiting.insert(flight.question_id.fingerprint()) {
                 let questions = waiting.into_iter().take(MAX_WAITING).collect();
                 let message = SharingMessage::Waiting { ask, questions };
@@ -50,13 +58,32 @@ impl Fabric {
         }
     }
 
-    /// What followers have reported to the evaluations that wait for a flight, directly or not.
-    fn questions_waiting_for(&self, flight: &Flight) -> BTreeSet<u64> {
+    /// Stores what waits for a call that a peer has placed here.
+    pub(in crate::fabric) fn on_waiting_for_session(
+        &mut self,
+        now: Time,
+        name: ContentId,
+        questions: Vec<u64>,
+    ) {
+        self.waiting_for_sessions.retain(|_, (until, _)| now < *until);
+        self.waiting_for_sessions.insert(name, (now + REPORT_LIFETIME, questions));
+    }
+
+    /// What peers have reported to these evaluations, and to those that wait for them.
+    pub(crate) fn questions_waiting_for(
+        &self,
+        now: Time,
+        mut parents: Vec<ContentId>,
+    ) -> BTreeSet<u64> {
         let (mut waiting, mut seen) = (BTreeSet::new(), BTreeSet::new());
-        let mut parents: Vec<_> = flight.parents().collect();
         while let Some(parent) = parents.pop() {
             if !seen.insert(parent) {
                 continue;
+            }
+            if let Some((until, questions)) = self.waiting_for_sessions.get(&parent)
+                && now < *until
+            {
+                waiting.extend(questions);
             }
             for flight in self.flights_of(parent).map(|flight_id| &self.flights[&flight_id]) {
                 waiting.extend(flight.waiters.values().flat_map(|it| &it.waiting_questions));
@@ -77,6 +104,6 @@ impl Fabric {
 impl Flight {
     /// The questions whose evaluations on this node have asked this one.
     fn parents(&self) -> impl Iterator<Item = ContentId> {
-        self.waiters.values().filter_map(|waiter| waiter.request.as_ref()?.request.options.parent)
+        self.waiters.values().filter_map(|waiter| waiter.parent)
     }
 }

@@ -221,7 +221,7 @@ impl Fabric {
     }
 
     /// Whether a peer's protocol has [`SharingMessage`].
-    pub(super) fn has_sharing(&self, peer: NodeId) -> bool {
+    pub(crate) fn has_sharing(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.protocol >= SHARING_PROTOCOL)
     }
 

@@ -78,6 +78,9 @@ impl NodeEffects<'_> {
         let (Caller::Member(peer) | Caller::Reader(peer)) = from else { return };
         match message {
             StreamMessage::Outcome(number, outcome) => self.on_peer_outcome(peer, number, outcome),
+            StreamMessage::ToolOp(number, _, op) => {
+                self.respond(peer, number, Outcome::Refused(op.plain().capability()));
+            }
             StreamMessage::Op(number, id, op) => match op {
                 Op::Next(cursor) if op.is_allowed(from, &[]) => {
                     self.begin_read(Waiting { peer, number, id, cursor });

@@ -1,0 +1,161 @@
+//! A placed call takes its callers, its `accept` and its `max_age` along.
+
+use std::sync::{Arc, OnceLock};
+
+use evalmesh::placement::Place;
+use evalmesh::request::Accept;
+use evalmesh::sim::{self, Fleet};
+use evalmesh::{Call, Host, Tool, ToolError};
+use tokio::time::sleep;
+
+use super::SECOND;
+
+type Step = Tool<usize, u64, ToolError>;
+
+fn with_home() -> sim::FleetTest {
+    let test = sim::fleet(3).configure(|_, node| node.jobs(8).shared_jobs(8).home("node-1"));
+    test.seeds(1).repeat_every(0).time_limit(200 * SECOND)
+}
+
+async fn offer(fleet: &Fleet, node: usize, define: impl Fn(&Host) -> Step + Copy + 'static) {
+    fleet.spawn(node, move |host: Host| async move {
+        let _offered = define(&host).offer().await.expect("it succeeds");
+        std::future::pending::<()>().await;
+    });
+    fleet.sleep(6 * SECOND).await;
+}
+
+async fn call(fleet: &Fleet, node: usize, define: impl Fn(&Host) -> Step + Copy + 'static) -> u64 {
+    let agent = move |host: Host| async move { define(&host).call(&0).await.expect("it runs") };
+    fleet.spawn(node, agent).join().await.value
+}
+
+/// Its value tells who has run it.
+fn model(host: &Host, value: u64) -> Step {
+    host.tool("model", 1, move |_: Call, _| async move { Ok(value) }).observed().key(&())
+}
+
+fn agent(host: &Host, value: u64) -> Step {
+    let model = model(host, value);
+    let function = move |call: Call, prompt| {
+        let model = model.clone();
+        async move { Ok(call.ask(&model, &prompt).await?.value) }
+    };
+    host.tool("agent", 1, function).observed().key(&())
+}
+
+/// Each step asks the next one in that one's place. Without a `last` one they form a circle.
+fn ring(host: &Host, places: [Place; 3], last: Option<usize>) -> Step {
+    let cell = Arc::new(OnceLock::<Step>::new());
+    let itself = Arc::clone(&cell);
+    let function = move |call: Call, step: usize| {
+        let next = (step + 1) % places.len();
+        let tool = itself.get().expect("it is defined").place(places[next]);
+        async move {
+            if Some(step) == last {
+                sleep(15 * SECOND).await;
+                return Ok(0);
+            }
+            sleep(SECOND / 10).await;
+            Ok(call.ask(&tool, &next).await?.value)
+        }
+    };
+    cell.get_or_init(|| host.tool("step", 1, function).observed().key(&())).clone()
+}
+
+#[test]
+fn a_circle_through_peers_is_an_error_and_a_chain_is_none() {
+    // Each caller has a node and a first step.
+    let callers: [&[_]; 3] = [&[(0, 0)], &[(1, 0), (1, 1)], &[(0, 0), (1, 1), (2, 2)]];
+    for callers in callers {
+        for (placed, last) in [(3, None), (1, None), (3, Some(2))] {
+            with_home().run(async |fleet| {
+                let place = |it| if it < placed { Place::Node(fleet.id(it)) } else { Place::Here };
+                let places = [0, 1, 2].map(place);
+                let define = move |host: &Host| ring(host, places, last);
+                for node in 0..3 {
+                    offer(&fleet, node, define).await;
+                }
+                let start = |&(node, step)| {
+                    fleet.spawn(node, move |it: Host| async move { define(&it).call(&step).await })
+                };
+                for agent in callers.iter().map(start).collect::<Vec<_>>() {
+                    assert_eq!(agent.join().await.is_ok(), last.is_some(), "{callers:?} {placed}");
+                }
+                fleet.sleep(20 * SECOND).await;
+                let most = if last.is_some() { 3 } else { 3 * callers.len() };
+                let runs = fleet.evaluations("step");
+                assert!(runs <= most, "{runs} for {callers:?} {placed}");
+            });
+        }
+    }
+}
+
+#[test]
+fn the_peer_uses_no_answer_that_the_caller_does_not_accept() {
+    for define in [model, agent] {
+        with_home().run(async |fleet| {
+            let home = fleet.id(1);
+            offer(&fleet, 1, move |host| define(host, 1)).await;
+            call(&fleet, 2, |host| model(host, 2)).await;
+            let placed = move |host: &Host| {
+                define(host, 0).accept(Accept::Only([home].into())).place(Place::Home)
+            };
+            assert_eq!([call(&fleet, 0, placed).await, call(&fleet, 0, placed).await], [1, 1]);
+            assert_eq!(fleet.evaluations("model"), 2);
+        });
+    }
+}
+
+#[test]
+fn a_caller_cannot_widen_what_the_peer_accepts() {
+    for is_of_node in [false, true] {
+        let own = || Accept::Only([].into());
+        let test =
+            with_home().configure(
+                move |index, node| {
+                    if index == 1 && is_of_node { node.accept(own()) } else { node }
+                },
+            );
+        test.run(async |fleet| {
+            let others = [fleet.id(1), fleet.id(2)];
+            let offered = move |host: &Host| {
+                if is_of_node { agent(host, 1) } else { agent(host, 1).accept(own()) }
+            };
+            offer(&fleet, 1, offered).await;
+            call(&fleet, 2, |host| model(host, 2)).await;
+            let placed = move |host: &Host| {
+                agent(host, 0).accept(Accept::Only(others.into())).place(Place::Node(others[0]))
+            };
+            assert_eq!(call(&fleet, 0, placed).await, 1);
+        });
+    }
+}
+
+#[test]
+fn the_peer_renews_what_has_expired_only_for_the_caller() {
+    for (own_age, lead) in [(1000, 0), (40, -20)] {
+        with_home().run(async |fleet| {
+            fleet.jump_clock(1, lead);
+            offer(&fleet, 1, move |host| model(host, 1).max_age(own_age * SECOND)).await;
+            let placed = |host: &Host| model(host, 0).max_age(40 * SECOND).place(Place::Home);
+            for runs in [1, 2] {
+                assert_eq!([call(&fleet, 0, placed).await, call(&fleet, 0, placed).await], [1, 1]);
+                assert_eq!(fleet.evaluations("model"), runs);
+                fleet.sleep(45_u32.saturating_add_signed(lead) * SECOND).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn a_silent_member_does_not_hold_up_the_choice_of_another() {
+    with_home().run(async |fleet| {
+        offer(&fleet, 1, |host| model(host, 1).pure()).await;
+        fleet.pause(2, 30 * SECOND);
+        let began = fleet.now();
+        call(&fleet, 0, |host| model(host, 0).pure().place(Place::Home)).await;
+        // The lookup may wait five seconds for it, but its offer is not waited for as well.
+        assert!(fleet.now() < began + 6 * SECOND, "{began:?} {:?}", fleet.now());
+    });
+}
