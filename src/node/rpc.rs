@@ -194,12 +194,10 @@ impl Node {
     async fn send(&self, peer: NodeId, message: StreamMessage) -> Result<(), Outcome> {
         // A peer that has sent an operation understands its outcome, and may be a reader.
         let is_response = matches!(message, StreamMessage::Outcome(..));
-        let encode = |message| {
-            let frame = wire::encode_extension(&Extension::Stream(message));
-            frame.map_err(|error| Outcome::Failed(error.to_string()))
-        };
-        let for_older_peer = message.for_older_peer().map(encode).transpose()?;
-        let frame = encode(message)?;
+        let encode = |message| wire::encode_extension(&Extension::Stream(message));
+        let failed = |error: wire::WireError| Outcome::Failed(error.to_string());
+        let for_older_peer = message.for_older_peer().map(encode).transpose().map_err(failed)?;
+        let frame = encode(message).map_err(failed)?;
         let is_sent = self.inspect(move |driver| {
             let frame =
                 for_older_peer.filter(|_| !driver.fabric.has_sharing(peer)).unwrap_or(frame);

@@ -16,9 +16,13 @@ pytestmark = pytest.mark.usefixtures("node")
 sees_coroutines = pytest.mark.skipif(sys.version_info < (3, 11), reason="it cannot see them made")
 
 
-def in_thread(work, **attributes):
+class Daemon(threading.Thread):
+    daemon = True
+
+
+def in_thread(work, kind=threading.Thread, **attributes):
     results = []
-    thread = threading.Thread(target=lambda: results.append(work()))
+    thread = kind(target=lambda: results.append(work()))
     for name, value in attributes.items():
         setattr(thread, name, value)
     thread.start()
@@ -52,10 +56,10 @@ def test_a_thread_that_only_inherits_to_be_a_daemon_is_nested():
 
     @tool(volatile=True, dir="below")
     def handle():
-        return [in_thread(sees_file), in_thread(sees_file, daemon=True)]
+        return [in_thread(sees_file, **how) for how in ({}, {"daemon": True}, {"kind": Daemon})]
 
     with multiprocessing.pool.ThreadPool(1) as pool:
-        assert pool.apply(handle) == [True, False]
+        assert pool.apply(handle) == [True, False, False]
 
 
 @pytest.mark.filterwarnings("ignore:the result of")

@@ -115,22 +115,16 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         }
         #[cfg(feature = "wasm")]
         Call::SetSlot(registration) => {
-            let this = node.clone();
-            let version =
-                node.run_blocking(move || Ok(this.register_slot(&registration))).await??;
+            let version = change_slots(node, move |it| it.register_slot(&registration)).await?;
             Response::Slot(Box::new((&*version).into()))
         }
         #[cfg(feature = "wasm")]
         Call::RemoveSlot(name) => {
-            // This waits for any registration that is being compiled.
-            let this = node.clone();
-            Response::SlotRemoved(node.run_blocking(move || Ok(this.evict_slot(&name))).await??)
+            Response::SlotRemoved(change_slots(node, move |it| it.evict_slot(&name)).await?)
         }
         #[cfg(feature = "wasm")]
         Call::ReconcileSlots(wanted) => {
-            let this = node.clone();
-            let changes = node.run_blocking(move || Ok(this.reconcile_slots(&wanted))).await??;
-            Response::Reconciled(changes)
+            Response::Reconciled(change_slots(node, move |it| it.reconcile_slots(&wanted)).await?)
         }
         #[cfg(feature = "wasm")]
         Call::Slots => Response::Slots(node.slots()),
@@ -190,6 +184,16 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
             return Err(CallError::NotInThisBuild("net".to_owned()));
         }
     })
+}
+
+/// Uses a blocking thread, because a change waits for any registration that is being compiled.
+#[cfg(feature = "wasm")]
+async fn change_slots<T: Send + 'static, E: Into<CallError> + Send + 'static>(
+    node: &Node,
+    change: impl FnOnce(Node) -> Result<T, E> + Send + 'static,
+) -> Result<T, CallError> {
+    let this = node.clone();
+    node.run_blocking(move || Ok(change(this))).await?.map_err(Into::into)
 }
 
 /// Takes an error of the node out of its wrapper. Clients fail over only on those.

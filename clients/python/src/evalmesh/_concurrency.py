@@ -73,7 +73,8 @@ def _leave_uncached(remote_run: _RemoteRun, why: str) -> None:
 
 def _make_thread(make: Any, thread: threading.Thread, /, *args: Any, **kwargs: Any) -> None:
     make(thread, *args, **kwargs)
-    if kwargs.get("daemon") is None and thread.daemon:
+    is_of_class = type(thread).daemon is not threading.Thread.daemon
+    if kwargs.get("daemon") is None and not is_of_class and thread.daemon:
         vars(thread)[_INHERITS_DAEMON] = True
 
 
