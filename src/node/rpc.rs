@@ -170,8 +170,7 @@ impl Node {
             PeerOp::Plain(op) => (op, CallTerms::default()),
             PeerOp::Tool(ToolOp::Open(request, terms)) => (Op::Open(request, false), terms),
             PeerOp::Tool(ToolOp::Wait(waiting)) => {
-                self.note_waiting(from, name, waiting);
-                (Op::Wait, CallTerms::default())
+                return self.wait_for_call(from, name, waiting).await;
             }
         };
         if !op.is_allowed(from, &self.inner.placement.capabilities) {

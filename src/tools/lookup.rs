@@ -92,7 +92,7 @@ impl Hit {
         self.question.id != question.id || question.request.class != Class::Observed
     }
 
-    fn answered(self) -> Answered {
+    pub(super) fn answered(self) -> Answered {
         (self.answer.reply, self.answer.origin, Some(self.question))
     }
 }

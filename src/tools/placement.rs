@@ -39,6 +39,16 @@ const RAN_AGAIN: &str = "was given to a peer, and has run here as well; a peer f
 const NOT_PLACED: &str = "has run here and not on its peer, which would not find the files that \
     earlier runs have read";
 
+/// What a call finds before it is placed.
+enum Recorded {
+    Nothing,
+    Usable(Box<Answered>),
+    /// The first question has an answer, which leads to no usable reply.
+    Outdated {
+        suits_peer: bool,
+    },
+}
+
 /// While this exists, members of the fleet can have a tool run here; see [`Tool::offer`].
 #[must_use = "dropping it withdraws the offer"]
 pub struct Offered {
@@ -61,7 +71,7 @@ where
         }
         let key = tool_key(&self.asked(Encoded::new(&())?, true).await?.first.request);
         let (offer, host) = (random_name()?, self.host.clone());
-        let here = self.place(Place::Here).with_job(Arc::default());
+        let here = self.place(Place::Here);
         let tool = Self { workspace: Arc::new(nowhere(offer)), ..here };
         take_call(&host, offer, key).await?;
         let serve = async move {
@@ -70,7 +80,7 @@ where
                 while serving.try_join_next().is_some() {}
                 match take_call(&host, offer, key).await {
                     Ok(Some(call)) => {
-                        drop(serving.spawn(tool.on_terms_of(&call).serve(offer, call)))
+                        drop(serving.spawn(tool.on_terms_of(&call).serve_in_job(offer, call)))
                     }
                     Ok(None) => {}
                     // Another process may be taking the node over.
@@ -95,6 +105,20 @@ where
             tool.host = tool.host.max_age(self.host.age_limit().map_or(age, |own| own.min(age)));
         }
         tool
+    }
+
+    async fn serve_in_job(self, offer: ContentId, call: TakenCall) {
+        let (job, session) = (Arc::<Notify>::default(), call.session);
+        let mut serving = Box::pin(self.with_job(Arc::clone(&job)).serve(offer, call));
+        tokio::select! {
+            biased;
+            () = &mut serving => return,
+            () = job.notified() => {}
+        }
+        if let Some(session) = session {
+            drop(self.host.call(calls::release_job(session)).await);
+        }
+        serving.await;
     }
 
     async fn serve(self, offer: ContentId, TakenCall { number, arguments, .. }: TakenCall) {
@@ -180,21 +204,25 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         })
     }
 
-    /// Whether what is recorded leads to no usable reply, and a peer could compute one.
-    async fn has_outdated_reply(&self, asked: &Asked) -> Result<bool, EvalError> {
-        if self.place == Place::Anywhere && self.host.age_limit().is_none() {
-            // This node will do as well, and a long `map` saves a lookup for each input.
-            return Ok(false);
+    async fn recorded(&self, asked: &Asked) -> Result<Recorded, EvalError> {
+        let may_expire = self.host.age_limit().is_some();
+        if self.place == Place::Anywhere && self.watcher.is_some() && !may_expire {
+            // This lookup would wait for the end of a run whose items the caller could watch.
+            return Ok(Recorded::Nothing);
         }
-        Ok(match self.find(asked).await? {
-            (_, Ok(hit)) => {
-                !self.is_usable(&hit, asked).await?
-                    && self.suits_peer(&hit.question).await?
-                    && self.renewed_by_peer(&hit, asked).await?.is_none()
+        let question = match self.find(asked).await? {
+            (_, Ok(hit)) if self.is_usable(&hit, asked).await? => {
+                return Ok(Recorded::Usable(Box::new(hit.answered())));
             }
+            (_, Ok(hit)) => match self.renewed_by_peer(&hit, asked).await? {
+                Some(renewed) => return Ok(Recorded::Usable(Box::new(renewed.answered()))),
+                None => hit.question,
+            },
+            (last, Err(_)) if last.id == asked.first.id => return Ok(Recorded::Nothing),
             // The list of dependencies outlasts a retracted reply.
-            (last, Err(_)) => last.id != asked.first.id && self.suits_peer(&last).await?,
-        })
+            (last, Err(_)) => last,
+        };
+        Ok(Recorded::Outdated { suits_peer: self.suits_peer(&question).await? })
     }
 
     /// Whether a peer, which finds no files, may come to the same question.
@@ -222,6 +250,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     async fn run_in_place(
         &self,
         session: ContentId,
+        place: Place,
         request: Request,
         asked: &Asked,
     ) -> Result<(Answer, Report), EvalError> {
@@ -230,10 +259,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             not_before: self.host.age_limit().map(|age| Terms::earliest(asked.began, Some(age))),
             ..CallTerms::default()
         };
-        let on_terms = calls::place_tool(session, self.place, request.clone(), terms);
+        let on_terms = calls::place_tool(session, place, request.clone(), terms);
         Ok(match self.host.call_if_known(on_terms).await? {
             Some(placed) => placed,
-            None => self.host.call(calls::run(session, self.place, request, false)).await?,
+            None => self.host.call(calls::run(session, place, request, false)).await?,
         })
     }
 
@@ -243,18 +272,32 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // It would wait for a job that its callers may have taken.
             return Ok(Box::pin(self.place(Place::Here).shared_answer(asked)).await?);
         }
+        let (place, from) = match self.freeing_job(Box::pin(self.recorded(asked))).await? {
+            Recorded::Usable(answered) => return Ok(*answered),
+            // The node would take it for a hit, and the tool would then run here, without a job.
+            Recorded::Outdated { suits_peer: true } => (self.place, AnswerFrom::ComputedOnly),
+            Recorded::Outdated { .. } if self.may_run_here().await? => {
+                (Place::Node(self.host.id().await?), AnswerFrom::ComputedOnly)
+            }
+            Recorded::Outdated { .. } | Recorded::Nothing => (self.place, AnswerFrom::Anywhere),
+        };
+        Box::pin(self.place_miss(asked, place, from)).await
+    }
+
+    async fn place_miss(
+        &self,
+        asked: &Asked,
+        place: Place,
+        from: AnswerFrom,
+    ) -> Result<Answered, NoAnswer> {
         let (host, session) = (&self.host, random_name()?);
-        let mut request = asked.first.request.clone();
-        if Box::pin(self.has_outdated_reply(asked)).await? {
-            // The node would take it for a hit, and the tool would then run here.
-            request = request.answer_from(AnswerFrom::ComputedOnly);
-        }
+        let mut request = asked.first.request.clone().answer_from(from);
         request.options.accept = self.host.accepted();
         if let Some(watcher) = &self.watcher {
             watcher.send_replace(Source::Node(session));
         }
         // The job is taken for as long as this call lasts.
-        let mut placing = Box::pin(self.run_in_place(session, request, asked));
+        let mut placing = Box::pin(self.run_in_place(session, place, request, asked));
         let turn = async {
             while host.operate(session, None, Op::Wait).await.is_ok_and(|it| it != Outcome::Done) {}
         };

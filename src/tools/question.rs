@@ -157,6 +157,8 @@ pub(super) struct CallStack {
     /// Set if one of them was placed on this node, and so takes one of its jobs. Notifying it gives
     /// the job back.
     pub(super) job: Option<Arc<Notify>>,
+    /// Whether the tool that has got that job is running.
+    pub(super) has_begun_job: bool,
 }
 
 impl CallStack {
@@ -170,13 +172,14 @@ impl CallStack {
         self.calls.push((question.first, Arc::clone(workspace)));
         self.claimed = has_claim.then_some(question.id);
         self.innermost = self.claimed.or(self.innermost);
+        self.has_begun_job = self.job.is_some();
         Self { has_incomplete_answer: Arc::default(), ..self }
     }
 
     /// Puts the callers of a peer's call on an empty stack. Their directories are not known here.
     pub(super) fn adopt(&mut self, call: &TakenCall, workspace: &Arc<Workspace>) {
         self.calls = call.terms.callers.iter().map(|id| (*id, Arc::clone(workspace))).collect();
-        self.innermost = call.parent;
+        self.innermost = call.session.filter(|_| !self.calls.is_empty());
     }
 
     /// Lets a run that is not on this stack wait for the next call. The stack waits for that run.

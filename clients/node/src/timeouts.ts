@@ -26,6 +26,10 @@ export class Timing {
   readonly listeners = new WeakSet();
   /** A race was decided without the call, or a timer has led to a rejection or an abort. */
   hasTimedOut = false;
+  /** No call has ended during a race. The winner may still be made from an earlier one. */
+  #hasRacedWithoutCall = false;
+  /** The promises that its calls have returned. */
+  readonly promises = new WeakSet();
   /** What it waits for, oldest first, each with the number of timers' turns before that began. */
   readonly #waits = new Map<object, number>();
   #endedWaits = 0;
@@ -43,11 +47,7 @@ export class Timing {
 
   endWait(awaited: object): void {
     this.#calls.delete(awaited);
-    if (!this.#waits.delete(awaited)) return;
-    this.#endedWaits += 1;
-    if (madeSinceCall) return;
-    madeSinceCall = new WeakSet();
-    afterTurn(() => (madeSinceCall = undefined));
+    if (this.#waits.delete(awaited)) this.#endedWaits += 1;
   }
 
   /** Returns what to call when the race is decided, as by a timer or an `AbortSignal`. */
@@ -55,7 +55,8 @@ export class Timing {
     const ended = this.#endedWaits;
     return () => {
       const isWithoutCall = this.#waits.size > 0 && this.#endedWaits === ended;
-      this.hasTimedOut ||= isWithoutCall || (isTurnOfTimer && this.wasWaiting());
+      this.#hasRacedWithoutCall ||= isWithoutCall;
+      this.hasTimedOut ||= (isWithoutCall && ended === 0) || (isTurnOfTimer && this.wasWaiting());
     };
   }
 
@@ -88,7 +89,8 @@ export class Timing {
   }
 
   get mayHaveTimedOut(): boolean {
-    return this.hasTimedOut || (this.#hasTimerFired && this.#hasSlowCall);
+    const mayBeLate = this.#hasTimerFired && this.#hasSlowCall;
+    return this.hasTimedOut || this.#hasRacedWithoutCall || mayBeLate;
   }
 }
 
@@ -110,10 +112,7 @@ let stopHook: (() => void) | undefined;
 /** Whether the present code is a timer's, or reacts to a promise that this has settled. */
 let isTurnOfTimer = false;
 let turns = 0;
-/** Exists while code reacts to the end of a call, and has the promises that it makes. */
-let madeSinceCall: WeakSet<object> | undefined;
-/** The older promises that such code has settled. They were waiting for that call. */
-const settledByCall = new WeakSet();
+let newestResource: object | undefined;
 let hasWrapped = false;
 
 /** Looks for timeouts until the result is called. The hook costs a little for each promise. */
@@ -130,6 +129,7 @@ export function watchTimers(timing: Timing): () => void {
       stopHook = () => {
         stopSettled();
         hook.disable();
+        newestResource = undefined;
       };
     } catch {
       // Other runtimes lack it. There, only a call that outlasts its tool is noticed.
@@ -155,9 +155,14 @@ export function unwatched<T>(work: () => T): T {
   return current.run(undefined, work);
 }
 
+/** The first statement of a call's async function, whose promise has thus just been made. */
+export function noteOwnPromise(): void {
+  if (newestResource) running()?.timing.promises.add(newestResource);
+}
+
 function onInit(_id: number, type: string, _trigger: number, resource: object): void {
   activity += 1;
-  madeSinceCall?.add(resource);
+  newestResource = resource;
   if (type === "Immediate" && isTurnOfTimer) deferred.add(resource);
   const timing = type === "Timeout" && running()?.timing;
   if (!timing) return;
@@ -187,17 +192,12 @@ function isOfRuntime(stack: string): boolean {
 function beginTurn(): void {
   isTurnOfTimer = true;
   turns += 1;
-  afterTurn(() => (isTurnOfTimer = false));
-}
-
-function afterTurn(callback: () => void): void {
   // A tick that a microtask adds comes after all microtasks.
-  queueMicrotask(() => process.nextTick(callback));
+  queueMicrotask(() => process.nextTick(() => (isTurnOfTimer = false)));
 }
 
 function onSettled(promise: Promise<unknown>): void {
   activity += 1;
-  if (!isTurnOfTimer && madeSinceCall?.has(promise) === false) settledByCall.add(promise);
   if (!isTurnOfTimer) return;
   const timing = running()?.timing;
   if (!timing?.wasWaiting()) return;
@@ -211,10 +211,13 @@ function stateOf(promise: unknown): string {
   return /^[^{]*\{\s*<(pending|rejected)>/.exec(inspect(promise, BRIEFLY))?.[1] ?? "fulfilled";
 }
 
-/** Whether a race is won from its start, by a call that has ended. */
-function isWonByCall(entries: object[]): boolean {
-  const index = entries.findIndex((it) => settledByCall.has(it));
-  return index >= 0 && entries.slice(0, index).every((it) => stateOf(it) === "pending");
+/** Whether a race may be one against a deadline. */
+function mayDropCall(entries: object[], { promises }: Timing): boolean {
+  const calls = entries.filter((it) => promises.has(it));
+  // The first entry wins if it is there, whatever the timing of the others.
+  if (calls[0] === entries[0] && stateOf(entries[0]) === "fulfilled") return false;
+  // A pool races many jobs, and goes on waiting for those that lose.
+  return entries.length === 2 || (calls.length > 0 && calls.length < entries.length);
 }
 
 /** The signal of a finished request expires too, but that starts no work and nobody reads it. */
@@ -278,9 +281,8 @@ function wrapRaces(): void {
     const apply = (race: () => unknown, kind: unknown, args: unknown[]): Promise<unknown> => {
       const first = Reflect.apply(race, kind, args) as Promise<unknown>;
       const run = running();
-      // A pool races many jobs, and goes on waiting for those that lose.
-      const isPair = Array.isArray(args[0]) && args[0].length === 2;
-      if (!run?.isMemoised || !isPair || isWonByCall(args[0] as object[])) return first;
+      const entries = Array.isArray(args[0]) ? (args[0] as object[]) : [];
+      if (!run?.isMemoised || !mayDropCall(entries, run.timing)) return first;
       return first.finally(run.timing.beginRace());
     };
     Reflect.set(Promise, name, new Proxy(Reflect.get(Promise, name) as () => unknown, { apply }));

@@ -8,7 +8,7 @@ import { define, keysOf, withOptions } from "./definition.js";
 import { Exchange, type Found } from "./exchange.js";
 import { now } from "./pauses.js";
 import { type AnyGenerator, Producer, TAKES_NO_VALUE, producers } from "./producer.js";
-import { unwatched } from "./timeouts.js";
+import { noteOwnPromise, unwatched } from "./timeouts.js";
 import { decode } from "./values.js";
 import { tools } from "./walk.js";
 
@@ -74,6 +74,7 @@ function callable(definition: Definition): object {
     return Object.assign((...args: unknown[]) => stream(definition, args), methods);
   }
   const answer = async (...args: unknown[]) => {
+    noteOwnPromise();
     const exchange = new Exchange(definition, args);
     try {
       return await exchange.withPermit(async () => {
@@ -84,7 +85,10 @@ function callable(definition: Definition): object {
       exchange.close();
     }
   };
-  const value = async (...args: unknown[]) => (await answer(...args)).value;
+  const value = async (...args: unknown[]) => {
+    noteOwnPromise();
+    return (await answer(...args)).value;
+  };
   return Object.assign(value, methods, { answer });
 }
 

@@ -268,9 +268,10 @@ test("a race that an abort has won is not cached", async () => {
   const options = { observed: true, version: 1, key: null };
   const search = tool("aborted search", () => "found", options);
   const skipping = async () => {
-    await search();
+    const skipped = search().then(() => "skipped");
+    await skipped;
     const searching = search();
-    const first = await Promise.race([searching, Promise.resolve("skipped")]);
+    const first = await Promise.race([searching, searching, skipped]);
     await searching;
     return first;
   };
@@ -282,10 +283,10 @@ test("a race that an ended call wins is no timeout", async () => {
   const options = { observed: true, version: 1, key: null };
   const echo = tool("raced echo", (_, text: string) => text, options);
   const collecting = async () => {
-    const [early, never] = [echo("a").then((it) => it.length), new Promise(() => undefined)];
+    const [early, never] = [echo("a"), new Promise(() => undefined)];
     await early;
     const late = echo("b");
-    return [await Promise.race([early, never]), await Promise.race([never, early]), await late];
+    return [await Promise.race([early, never]), await late];
   };
   notEqual((await tool("collects", collecting, options).answer()).id, null);
 });

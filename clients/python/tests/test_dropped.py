@@ -131,3 +131,18 @@ print(asyncio.run(shields.answer()).id, forks.answer().id)
 @sees_coroutines
 def test_the_first_call_of_a_process_counts_as_dropped():
     assert python(DROPS_FIRST_CALL) == "None None\n"
+
+
+@pytest.mark.filterwarnings("ignore:the result of")
+def test_a_timeout_of_imap_counts_unless_its_result_is_taken():
+    @tool(observed=True, version=1)
+    def maps(asks_again):
+        may_end = threading.Event()
+        with multiprocessing.pool.ThreadPool(1) as pool:
+            results = pool.imap(may_end.wait, [None])
+            with pytest.raises(multiprocessing.TimeoutError):
+                results.next(0.001)
+            may_end.set()
+            return asks_again and list(results)
+
+    assert [bool(maps.answer(it).id) for it in (False, True)] == [False, True]

@@ -374,6 +374,10 @@ pub(crate) fn take_call_without_terms(
     })
 }
 
+pub(crate) fn release_job(session: ContentId) -> Typed<()> {
+    typed!(Call::ReleaseJob(session), Response::Done => ())
+}
+
 pub(crate) fn finish_call(offer: ContentId, number: u64, error: Option<String>) -> Typed<()> {
     stream!(StreamCall::Finish { offer, number, error }, StreamResponse::Outcome(_) => ())
 }

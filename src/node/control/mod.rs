@@ -162,6 +162,10 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
             Response::Stream(node.stream_call_on_terms(run, terms).await?)
         }
         Call::TakeTool { offer, key } => Response::Taken(node.take_call(offer, key).await?),
+        Call::ReleaseJob(session) => {
+            node.release_job(session);
+            Response::Done
+        }
         Call::Activity(call) => Response::Activity(node.activity_call(&call).await?),
         Call::Retract(id, answer) => node.retract(id, answer).await.map(|()| Response::Done)?,
         #[cfg(feature = "net")]
@@ -169,10 +173,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
             Response::Invitation(node.invite(role, uses, lifetime).await?.to_string())
         }
         #[cfg(feature = "net")]
-        Call::Join(invitation) => {
-            node.join(&invitation.parse()?).await?;
-            Response::Done
-        }
+        Call::Join(invitation) => node.join(&invitation.parse()?).await.map(|()| Response::Done)?,
         #[cfg(feature = "net")]
         Call::Expel(id_prefix) => Response::Expelled(node.expel(&id_prefix).await?),
         #[cfg(feature = "net")]

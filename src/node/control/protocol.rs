@@ -150,6 +150,8 @@ pub(crate) enum Call {
     PlaceTool { session: ContentId, place: Place, request: Box<Request>, terms: CallTerms },
     /// As [`StreamCall::Take`], but the call comes with its terms.
     TakeTool { offer: ContentId, key: ContentId },
+    /// Frees the job of the taken call with this session, which goes on.
+    ReleaseJob(ContentId),
 }
 
 impl Call {
@@ -172,6 +174,7 @@ impl Call {
             | Self::Trust(_)
             | Self::Bucket(_)
             | Self::Home
+            | Self::ReleaseJob(_)
             | Self::PlaceTool { .. }
             | Self::TakeTool { .. }
             | Self::Delay(..)

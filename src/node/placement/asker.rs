@@ -390,13 +390,13 @@ impl Node {
         is_tool.then(|| CallTerms { accept, ..ticket.terms.clone() })
     }
 
-    /// The operation that waits for a session on a peer. Fails if that waits for its own caller.
+    /// The operation that waits for a tool on a peer. Fails if that waits for its own caller.
     async fn next_wait(
         &self,
         name: ContentId,
         parent: Option<ContentId>,
     ) -> Result<PeerOp, EvalError> {
-        let Some(parent) = parent else { return Ok(Op::Wait.into()) };
+        let Some(parent) = parent else { return Ok(PeerOp::Tool(ToolOp::Wait(Vec::new()))) };
         let waiting =
             self.inspect(move |it| it.fabric.questions_waiting_for(it.clock.now(), vec![parent]));
         // A busy loop only delays the search.
@@ -417,7 +417,7 @@ impl Node {
         request: Request,
     ) -> Result<(Digest, Bounds), Failed> {
         let (terms, parent) = (self.terms_for_peer(ticket, &request), request.options.parent);
-        let may_rejoin = is_only && terms.is_some();
+        let is_tool = terms.is_some();
         let is_shader = request.program.engine == Engine::Gpu;
         let request = self.lend_payloads(opened, peer, request).await.map_err(|it| (None, it))?;
         let request = PeerRequest::try_from(request).map_err(|error| (None, error.into()))?;
@@ -435,7 +435,7 @@ impl Node {
             Some(terms) => PeerOp::Tool(ToolOp::Open(request.into(), terms)),
             None => Op::Open(request.into(), has_input).into(),
         };
-        let mut reopen = may_rejoin.then(|| open.clone());
+        let mut reopen = (is_only && is_tool).then(|| open.clone());
         let setback = match call(open).await {
             Outcome::Done => None,
             outcome @ Outcome::Busy => Some((Setback::Busy, outcome)),
@@ -449,8 +449,13 @@ impl Node {
         }
         opened.move_to(Location::Peer(peer, name));
         loop {
-            match call(self.next_wait(name, parent).await.map_err(|it| (None, it))?).await {
+            let wait =
+                if is_tool { self.next_wait(name, parent).await } else { Ok(Op::Wait.into()) };
+            match call(wait.map_err(|it| (None, it))?).await {
                 Outcome::Pending => {}
+                Outcome::Done if is_tool => {
+                    self.dispatch(|it| it.dispatcher.release(ticket.number))
+                }
                 Outcome::Answered(digest, limits) => return Ok((digest, limits)),
                 // A peer that does not know the session has restarted.
                 Outcome::Unknown if self.rejoin(peer, name, reopen.take()).await => {}

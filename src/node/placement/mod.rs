@@ -51,6 +51,8 @@ struct State {
     waiting: BTreeMap<u64, oneshot::Sender<NodeId>>,
     /// The tasks that take a job of this node, by request and number, and whether each is a peer's.
     here: BTreeMap<(ContentId, u64), bool>,
+    /// The key in `here` that each session of a peer has got.
+    sessions: BTreeMap<ContentId, (ContentId, u64)>,
     /// By the random name of each offer.
     tools: BTreeMap<ContentId, Arc<OfferedTool>>,
     /// Without a data directory: the device class that was last taken from one peer, or from any.
@@ -83,6 +85,7 @@ impl Placement {
             dispatcher: Dispatcher::new(me, jobs),
             waiting,
             here,
+            sessions: BTreeMap::new(),
             tools,
             #[cfg(feature = "gpu")]
             peer_classes: BTreeMap::new(),
@@ -120,6 +123,7 @@ impl Drop for Ticket {
         self.node.dispatch(|state| {
             state.dispatcher.remove(self.number);
             state.waiting.remove(&self.number);
+            state.sessions.retain(|_, (_, number)| *number != self.number);
             state.here.remove(&(self.id, self.number));
         });
     }

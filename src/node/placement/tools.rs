@@ -16,8 +16,8 @@ use crate::id::ContentId;
 use crate::node::driver::Event;
 use crate::node::{Node, Pending};
 use crate::placement::{CallTerms, TakenCall, tool_key};
-use crate::request::{Request, Slot, Source};
-use crate::stream::protocol::Caller;
+use crate::request::{Accept, Request, Slot, Source};
+use crate::stream::protocol::{Caller, Op, Outcome};
 
 /// One process's offer of a tool.
 pub(super) struct OfferedTool {
@@ -90,11 +90,29 @@ impl Node {
         }
     }
 
-    /// Tells the fabric what waits for a peer's call. The peer repeats that, so it may be lost.
-    pub(in crate::node) fn note_waiting(&self, from: Caller, session: ContentId, all: Vec<u64>) {
-        if self.inner.streams.session(session, from).is_some() {
-            drop(self.inner.events.try_send(Event::Extended(ExtendedInput::Waiting(session, all))));
+    pub(in crate::node) fn release_job(&self, session: ContentId) {
+        let mut state = self.inner.placement.state();
+        if let Some(task) = state.sessions.get(&session).copied() {
+            state.here.remove(&task);
         }
+    }
+
+    /// Carries out a peer's `ToolOp::Wait`.
+    pub(in crate::node) async fn wait_for_call(
+        &self,
+        from: Caller,
+        session: ContentId,
+        waiting: Vec<u64>,
+    ) -> Outcome {
+        if !waiting.is_empty() && self.inner.streams.session(session, from).is_some() {
+            // The peer repeats it, so it may be lost.
+            let input = ExtendedInput::Waiting(session, waiting);
+            drop(self.inner.events.try_send(Event::Extended(input)));
+        }
+        let outcome = self.serve(from, session, &Accept::Members, Op::Wait).await;
+        let state = self.inner.placement.state();
+        let has_job = state.sessions.get(&session).is_some_and(|it| state.here.contains_key(it));
+        if outcome == Outcome::Pending && !has_job { Outcome::Done } else { outcome }
     }
 
     pub(super) async fn run_offered_tool(
@@ -119,8 +137,7 @@ impl Node {
             state.last_number
         });
         let arguments = arguments.bytes().cloned().unwrap_or_default();
-        let parent = (!terms.callers.is_empty()).then_some(session);
-        let call = TakenCall { number, arguments, terms, parent };
+        let call = TakenCall { number, arguments, terms, session: Some(session) };
         tool.calls.try_send(call).map_err(|_| withdrawn())?;
         while tool.is_alive() {
             if let Ok(error) = timeout(WAIT, &mut finished).await {

@@ -23,7 +23,7 @@ impl Node {
         let devices = self.inspect(|driver| driver.fabric.own_device_classes().to_vec()).await;
         Offer {
             jobs: placement.shared_jobs,
-            free: self.free_jobs(),
+            free: self.free_jobs(self.inner.streams.own_evaluations()),
             engines: self.inner.evaluators.engines(),
             devices: devices.unwrap_or_default(),
             tools: self.offered_tools(),
@@ -32,11 +32,11 @@ impl Node {
     }
 
     /// How many more requests of peers this node takes. Its own work comes first.
-    fn free_jobs(&self) -> u32 {
+    fn free_jobs(&self, own_evaluations: usize) -> u32 {
         let placement = &self.inner.placement;
         let state = placement.state();
         let for_peers = state.here.values().filter(|is_of_peer| **is_of_peer).count();
-        let own = self.inner.streams.own_evaluations().max(state.here.len() - for_peers);
+        let own = own_evaluations.max(state.here.len() - for_peers);
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         let unused = placement.jobs.max(placement.shared_jobs).saturating_sub(count(own));
         unused.min(placement.shared_jobs).saturating_sub(count(for_peers))
@@ -114,12 +114,17 @@ impl Node {
         }
         self.admit(request)?;
         let ticket = self.ticket(request.id()?, terms);
+        // The tools that run here without a job may be waiting for a nested call.
+        let is_nested = !ticket.terms.callers.is_empty();
+        let own_evaluations = if is_nested { 0 } else { self.inner.streams.own_evaluations() };
         // This runs on the node's one thread, so no other peer takes the job in between.
-        if self.free_jobs() == 0 {
+        if self.free_jobs(own_evaluations) == 0 {
             return Err(EvalError::Busy { what: "jobs".to_owned(), bound: offer.jobs.into() });
         }
         self.inner.placement.state().here.insert((ticket.id, ticket.number), true);
-        Ok((self.open_session(name, Caller::Member(peer), has_input)?, ticket))
+        let opened = self.open_session(name, Caller::Member(peer), has_input)?;
+        self.inner.placement.state().sessions.insert(name, (ticket.id, ticket.number));
+        Ok((opened, ticket))
     }
 
     async fn run_for_peer(

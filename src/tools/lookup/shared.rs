@@ -34,6 +34,8 @@ const MAX_INCOMPLETE_PAID_RUNS: usize = 8;
 
 /// A lookup that takes longer is taken to wait for a run.
 const MAX_WAIT_WITH_JOB: Duration = Duration::from_secs(1);
+/// The same before the tool has begun. A wait for absent members must not start a whole `map`.
+const MAX_FIRST_WAIT_WITH_JOB: Duration = Duration::from_secs(9);
 
 /// The result of one walk along the chain.
 enum Found {
@@ -70,7 +72,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Answered, EvalError> {
         let (mut in_vain, mut failed, mut incomplete) = (0, 0, 0);
         loop {
-            let Missed { question, is_unusable, replaced, turn } = match self.search(asked).await? {
+            let found = self.freeing_job(pin!(self.search(asked))).await?;
+            let Missed { question, is_unusable, replaced, turn } = match found {
                 Found::Hit(hit) => return Ok(hit.answered()),
                 Found::Miss(missed) => missed,
             };
@@ -178,7 +181,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 is_announced: false,
                 wants_date: not_before > 0 || self.host.age_limit().is_some(),
             };
-            let found = self.lookup_or_claim(&question, terms).await;
+            let found = self.host.lookup_or_claim(question.request.clone(), terms).await;
             let mut answer = match answer_or_turn(found)? {
                 Ok(answer) => answer,
                 // A run that adds a dependency would end beyond what a lookup walks.
@@ -247,20 +250,21 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         !self.workspace.is_foreign() || self.host.age_limit().is_none()
     }
 
-    /// A nested call that waits for another caller's run gives its job back. That run may need it.
-    async fn lookup_or_claim(
+    /// A lookup that waits for another caller's run gives its job back. That run may need it.
+    pub(in crate::tools) async fn freeing_job<R>(
         &self,
-        question: &Question,
-        terms: Terms,
-    ) -> Result<Lookup, EvalError> {
-        let mut lookup = pin!(self.host.lookup_or_claim(question.request.clone(), terms));
-        if let Some(job) = &self.callers.job
-            && question.request.options.parent.is_some()
-        {
+        mut lookup: impl Future<Output = R> + Unpin,
+    ) -> R {
+        if let Some(job) = &self.callers.job {
+            let patience = if self.callers.has_begun_job {
+                MAX_WAIT_WITH_JOB
+            } else {
+                MAX_FIRST_WAIT_WITH_JOB
+            };
             tokio::select! {
                 biased;
                 found = &mut lookup => return found,
-                _ = self.host.sleep(MAX_WAIT_WITH_JOB) => job.notify_one(),
+                _ = self.host.sleep(patience) => job.notify_one(),
             }
         }
         lookup.await

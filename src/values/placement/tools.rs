@@ -29,6 +29,6 @@ pub(crate) struct TakenCall {
     pub(crate) number: u64,
     pub(crate) arguments: Bytes,
     pub(crate) terms: CallTerms,
-    /// For a nested call, the name of its session. On this node that stands for its callers.
-    pub(crate) parent: Option<ContentId>,
+    /// On this node, that name stands for its callers. An older node does not tell it.
+    pub(crate) session: Option<ContentId>,
 }

@@ -43,6 +43,7 @@ impl StreamMessage {
 pub(crate) enum ToolOp {
     Open(Box<PeerRequest>, CallTerms),
     /// With the fingerprints of all that waits for the call; see `fabric::flight::lease::circles`.
+    /// A call that has given its job back gets [`Outcome::Done`] in place of [`Outcome::Pending`].
     Wait(#[serde(deserialize_with = "at_most::<MAX_WAITING, _, _>")] Vec<u64>),
 }
 

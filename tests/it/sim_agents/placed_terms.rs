@@ -1,4 +1,4 @@
-//! A placed call takes its callers, its `accept` and its `max_age` along.
+//! A placed call takes its callers, its `accept` and its `max_age` along, and shares its job.
 
 use std::sync::{Arc, OnceLock};
 
@@ -6,6 +6,7 @@ use evalmesh::placement::Place;
 use evalmesh::request::Accept;
 use evalmesh::sim::{self, Fleet};
 use evalmesh::{Call, Host, Tool, ToolError};
+use futures::StreamExt;
 use tokio::time::sleep;
 
 use super::SECOND;
@@ -157,5 +158,75 @@ fn a_silent_member_does_not_hold_up_the_choice_of_another() {
         call(&fleet, 0, |host| model(host, 0).pure().place(Place::Home)).await;
         // The lookup may wait five seconds for it, but its offer is not waited for as well.
         assert!(fleet.now() < began + 6 * SECOND, "{began:?} {:?}", fleet.now());
+    });
+}
+
+/// Works for some seconds, and then asks `inner` with the prompt that `choose` gives.
+fn above(host: &Host, inner: Step, seconds: u32, choose: fn(usize) -> usize) -> Step {
+    let function = move |call: Call, prompt| {
+        let inner = inner.clone();
+        async move {
+            sleep(seconds * SECOND).await;
+            Ok(call.ask(&inner, &choose(prompt)).await?.value)
+        }
+    };
+    host.tool(&format!("after {seconds}"), 1, function).observed().key(&()).max_age(40 * SECOND)
+}
+
+fn summary(host: &Host) -> Step {
+    above(host, model(host, 1).place(Place::Home), 3, |prompt| prompt)
+}
+
+#[test]
+fn a_peer_frees_the_jobs_that_wait_for_a_run_which_needs_one() {
+    let report = |host: &Host| above(host, summary(host), 1, |_| 0).place(Place::Home);
+    with_home().run(async |fleet| {
+        offer(&fleet, 1, |host| model(host, 1)).await;
+        offer(&fleet, 1, report).await;
+        let ask =
+            |it| fleet.spawn(0, move |host: Host| async move { report(&host).call(&it).await });
+        let reports: Vec<_> = (0..8).map(ask).collect();
+        call(&fleet, 0, summary).await;
+        for report in reports {
+            report.join().await.unwrap();
+        }
+        assert_eq!(fleet.evaluations("after 3"), 1);
+    });
+}
+
+#[test]
+fn two_nodes_renew_the_same_list_although_one_needs_the_jobs_of_the_other() {
+    let define = |host: &Host| {
+        let model = model(host, 1).max_age(40 * SECOND).place(Place::Home);
+        above(host, model, 3, |prompt| prompt)
+    };
+    with_home().run(async |fleet| {
+        offer(&fleet, 1, |host| model(host, 1).max_age(40 * SECOND)).await;
+        let map = move |host: Host| async move { define(&host).map(0..8).count().await };
+        for runs in [8, 16] {
+            let first = fleet.spawn(0, map);
+            fleet.sleep(SECOND).await;
+            assert_eq!((fleet.spawn(1, map).join().await, first.join().await), (8, 8));
+            assert_eq!(fleet.evaluations("model"), runs);
+            fleet.sleep(50 * SECOND).await;
+        }
+    });
+}
+
+#[test]
+fn a_map_keeps_to_its_jobs_after_an_edit() {
+    async fn check(call: Call, _: usize) -> Result<(), ToolError> {
+        call.read("prompt").await?;
+        sleep(SECOND).await;
+        Ok(())
+    }
+    with_home().run(async |fleet| {
+        for text in ["one", "another"] {
+            std::fs::write(fleet.workspace(0).join("prompt"), text).unwrap();
+            let began = fleet.now();
+            let map = async |host: Host| host.tool("check", 1, check).map(0..24).count().await;
+            fleet.spawn(0, map).join().await;
+            assert!(fleet.now() >= began + 3 * SECOND, "{text}");
+        }
     });
 }

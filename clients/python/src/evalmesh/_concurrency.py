@@ -318,6 +318,18 @@ def _wait_for_result(wait: Any, result: Any, timeout: float | None = None) -> No
         run.pending.end_wait(result)
 
 
+def _next_result(advance: Any, results: Any, timeout: float | None = None) -> Any:
+    """The same for `imap`."""
+    if not (run := _runs.caller()):
+        return advance(results, timeout)
+    run.pending.end_wait(results)
+    try:
+        return advance(results, timeout)
+    except sys.modules["multiprocessing"].TimeoutError:
+        run.pending.begin_wait(results)
+        raise
+
+
 def _is_ready(ready: Any, result: Any) -> Any:
     """A look at an unfinished task may follow a sleep."""
     if not (is_ready := ready(result)) and (run := _runs.caller()):
@@ -421,6 +433,7 @@ _METHODS: Methods = {
         **dict.fromkeys(("terminate",), _terminate_pool),
     },
     ("multiprocessing.pool", "ApplyResult"): {"wait": _wait_for_result, "ready": _is_ready},
+    ("multiprocessing.pool", "IMapIterator"): dict.fromkeys(("next", "__next__"), _next_result),
     ("multiprocessing.synchronize", "Event"): {"wait": _wait},
     ("multiprocessing.process", "BaseProcess"): {
         "start": _start_process,

@@ -33,6 +33,7 @@ const ADDED: &[(&str, u8)] = &[
     ("Call::PlaceTool", 14),
     ("Call::TakeTool", 14),
     ("Response::Taken", 14),
+    ("Call::ReleaseJob", 14),
     ("Call::Trust", 14),
     ("Response::Trust", 14),
     ("Call::Delay", 14),
