@@ -134,14 +134,17 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // Even a write-only call walks the chain, to find the answer that it replaces.
             let is_refresh = is_memoised && plan.records && !plan.reads_cache;
             let (question, recorded) = if is_refresh {
-                Box::pin(self.find_to_replace(&asked)).await?
+                self.freeing_job(Box::pin(self.find_to_replace(&asked))).await?
             } else if is_memoised && plan.reads_cache {
-                Box::pin(self.find(&asked)).await?
+                self.freeing_job(Box::pin(self.find(&asked))).await?
             } else {
                 (asked.first.clone(), Err(NotHeld::NeverSeen))
             };
             let recorded = match recorded {
-                Ok(hit) if plan.reads_cache && self.is_usable(&hit, &asked).await? => {
+                Ok(hit)
+                    if plan.reads_cache
+                        && self.freeing_job(Box::pin(self.is_usable(&hit, &asked))).await? =>
+                {
                     return Ok(self.counted(hit.answered(), None, started));
                 }
                 recorded => recorded,
@@ -156,7 +159,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
             if plan.reads_cache
                 && self.is_paid()
-                && let Some(hit) = Box::pin(self.answer_of_others(&asked)).await?
+                && let Some(hit) = self.freeing_job(Box::pin(self.answer_of_others(&asked))).await?
             {
                 return Ok(self.counted(hit.answered(), None, started));
             }

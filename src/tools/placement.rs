@@ -281,7 +281,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
             Recorded::Outdated { .. } | Recorded::Nothing => (self.place, AnswerFrom::Anywhere),
         };
-        Box::pin(self.place_miss(asked, place, from)).await
+        self.freeing_job(Box::pin(self.place_miss(asked, place, from))).await
     }
 
     async fn place_miss(

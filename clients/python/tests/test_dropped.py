@@ -64,7 +64,7 @@ def test_a_thread_that_only_inherits_to_be_a_daemon_is_nested():
 
 @pytest.mark.filterwarnings("ignore:the result of")
 @pytest.mark.parametrize("count", [0, 1, 2])
-def test_taking_only_some_results_counts_as_a_deadline(count):
+def test_leaving_a_result_counts_as_a_deadline(count):
     @tool(observed=True, version=1, name=f"one of {count}")
     def one(number):
         return number
@@ -74,7 +74,7 @@ def test_taking_only_some_results_counts_as_a_deadline(count):
         with concurrent.futures.ThreadPoolExecutor() as pool:
             return [it.result() for it in [pool.submit(one, 1), pool.submit(one, 2)][:count]]
 
-    assert bool(takes.answer().id) == (count != 1)
+    assert bool(takes.answer().id) == (count == 2)
 
 
 LOOKS = """

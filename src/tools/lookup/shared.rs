@@ -250,7 +250,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         !self.workspace.is_foreign() || self.host.age_limit().is_none()
     }
 
-    /// A lookup that waits for another caller's run gives its job back. That run may need it.
+    /// Gives the job back during a long wait for a peer or another caller, who may need it.
     pub(in crate::tools) async fn freeing_job<R>(
         &self,
         mut lookup: impl Future<Output = R> + Unpin,

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use evalmesh::placement::Place;
 use evalmesh::request::Accept;
 use evalmesh::sim::{self, Fleet};
-use evalmesh::{Call, Host, Tool, ToolError};
+use evalmesh::{Call, Host, Policy, Tool, ToolError};
 use futures::StreamExt;
 use tokio::time::sleep;
 
@@ -229,4 +229,31 @@ fn a_map_keeps_to_its_jobs_after_an_edit() {
             assert!(fleet.now() >= began + 3 * SECOND, "{text}");
         }
     });
+}
+
+#[test]
+fn a_call_comes_back_to_the_node_whose_jobs_wait_for_it() {
+    with_home().run(async |fleet| {
+        let other = Place::Node(fleet.id(2));
+        offer(&fleet, 1, |host| model(host, 1)).await;
+        offer(&fleet, 2, summary).await;
+        let agent = fleet.spawn(1, move |host: Host| async move {
+            let report = above(&host, summary(&host).place(other), 1, |prompt| prompt);
+            report.map(0..8).all(async |it| it.is_ok()).await
+        });
+        assert!(agent.join().await);
+    });
+}
+
+#[test]
+fn a_wait_frees_its_job_whatever_the_policy() {
+    for policy in [Policy::ReadOnly, Policy::Replay, Policy::WriteOnly] {
+        with_home().run(async |fleet| {
+            let agent = fleet.spawn(1, move |host: Host| async move {
+                let report = above(&host, summary(&host).with(policy), 1, |_| 0);
+                report.map(0..8).count().await
+            });
+            assert_eq!((call(&fleet, 1, summary).await, agent.join().await), (1, 8));
+        });
+    }
 }

@@ -121,8 +121,8 @@ class Pending:
 
     def may_have_timed_out(self) -> bool:
         flags = self.shared or bytes(2)
-        # That shows a deadline however it was kept. Who takes no result only warms the cache.
-        has_left_result = self.taken and self._slow_results - self.taken
+        # That shows a deadline, however it was kept.
+        has_left_result = self._slow_results - self.taken
         has_timer_fired = self._has_timer_fired or flags[_TIMER] or has_left_result
         return bool(has_timer_fired and (self.slow_calls or flags[_SLOW_CALL]))
 
