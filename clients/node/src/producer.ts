@@ -138,7 +138,7 @@ export class Producer {
 
   async close(): Promise<void> {
     this.#isOver = true;
-    await this.#generator.return(undefined);
+    await this.#exchange.running(() => this.#generator.return(undefined));
   }
 
   /** Only a payment is worth that. A nested call may have an effect, which nobody can share. */

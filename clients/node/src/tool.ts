@@ -169,7 +169,12 @@ async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<
   } finally {
     dropped.unregister(consumer);
     if (producers.get(request) === producer) producers.delete(request);
-    exchange.close();
-    await producer?.close();
+    exchange.withdraw();
+    try {
+      // What the generator calls while it is closed is nested too.
+      if (producer) await producer.close();
+    } finally {
+      exchange.close();
+    }
   }
 }

@@ -291,6 +291,24 @@ test("a race that an ended call wins is no timeout", async () => {
   notEqual((await tool("collects", collecting, options).answer()).id, null);
 });
 
+test("a stream that is left keeps its directory while it cleans up", async () => {
+  mkdirSync("tidied");
+  writeFileSync("tidied/crumb", "");
+  const sees = tool("sees a crumb", (call) => call.exists("crumb"));
+  let isSeen = false;
+  const tidying = async function* () {
+    try {
+      yield 1;
+    } finally {
+      isSeen = await sees();
+    }
+  };
+  const items = tool("tidies", tidying, { observed: true, version: 1, key: null, dir: "tidied" })();
+  await items.next();
+  await items.return();
+  equal(isSeen, true);
+});
+
 type Use = (call: () => Promise<void>) => Promise<unknown>;
 
 async function* resultOf(call: () => Promise<void>): AsyncGenerator<string> {

@@ -146,3 +146,44 @@ def test_a_timeout_of_imap_counts_unless_its_result_is_taken():
             return asks_again and list(results)
 
     assert [bool(maps.answer(it).id) for it in (False, True)] == [False, True]
+
+
+@pytest.mark.filterwarnings("ignore:the result of")
+def test_the_late_calls_of_a_tool_keep_its_directory():
+    Path("below").mkdir()
+    Path("below/file").touch()
+    seen, below = [], tool(observed=True, version=1, key=None, dir="below")
+
+    @tool(version=1)
+    def finds_file(call):
+        return call.exists("file")
+
+    async def look():
+        seen.append(finds_file())
+
+    @below
+    def returns_coroutine():
+        return look()
+
+    @below
+    def tidies():
+        try:
+            yield
+        finally:
+            seen.append(finds_file())
+
+    @below
+    async def tidies_async():
+        try:
+            yield
+        finally:
+            await look()
+
+    async def leave(items):
+        await anext(items)
+        await items.aclose()
+
+    next(tidies())
+    asyncio.run(leave(tidies_async()))
+    asyncio.run(returns_coroutine())
+    assert seen == [True] * 3

@@ -112,7 +112,8 @@ impl Node {
         let outcome = self.serve(from, session, &Accept::Members, Op::Wait).await;
         let state = self.inner.placement.state();
         let has_job = state.sessions.get(&session).is_some_and(|it| state.here.contains_key(it));
-        if outcome == Outcome::Pending && !has_job { Outcome::Done } else { outcome }
+        let has_room = state.sessions.len() <= MAX_SESSIONS_TO_FREE_JOB;
+        if outcome == Outcome::Pending && !has_job && has_room { Outcome::Done } else { outcome }
     }
 
     pub(super) async fn run_offered_tool(
@@ -155,3 +156,6 @@ const WAIT: Duration = Duration::from_secs(1);
 const LIFETIME: Duration = Duration::from_secs(5);
 /// More than a node has jobs.
 const MAX_QUEUED_CALLS: usize = 4096;
+/// Beyond this, callers are not told to send more. Each session keeps a `Wait` under way, and `rpc`
+/// serves only so many of those.
+const MAX_SESSIONS_TO_FREE_JOB: usize = 128;

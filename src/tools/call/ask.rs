@@ -24,6 +24,7 @@ impl<A, T, E> Tool<A, T, E> {
     /// The same tool for a nested call. It gets the call stack and the tape of the calling tool,
     /// and its directory and `accept` unless it has its own.
     pub(in crate::tools) fn nested_in(&self, call: &Call) -> Result<Self, EvalError> {
+        self.check_effect(call)?;
         let workspace = match (self.workspace.choice(), call.workspace.choice()) {
             (Choice::Own, Choice::Sealed) => {
                 let why = "a tool that runs for a peer cannot ask one that has a directory";
@@ -36,6 +37,15 @@ impl<A, T, E> Tool<A, T, E> {
             _ => Arc::clone(&call.workspace),
         };
         Ok(self.nested_at(call, workspace))
+    }
+
+    /// The result of a run with an effect cannot reach a peer, who would then repeat the effect.
+    pub(super) fn check_effect(&self, call: &Call) -> Result<(), EvalError> {
+        if self.class == Class::Effectful && call.workspace.choice() == Choice::Sealed {
+            let why = "a tool that runs for a peer cannot ask one that is effectful";
+            return Err(Refusal::Arguments(why.to_owned()).into());
+        }
+        Ok(())
     }
 
     /// As [`Self::nested_in`], with a given directory.

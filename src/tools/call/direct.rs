@@ -154,6 +154,7 @@ async fn answer_nested<A: Serialize, T, E>(
     arguments: Encoded,
 ) -> Result<Answered, NoAnswer> {
     call.tracked().has_direct_calls = true;
+    tool.check_effect(call)?;
     let nested = tool.nested_at(call, Arc::clone(&tool.workspace));
     let answered = nested.answer_encoded(arguments).await?;
     let (reply, _, question) = &answered;

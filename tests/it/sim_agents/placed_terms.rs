@@ -257,3 +257,31 @@ fn a_wait_frees_its_job_whatever_the_policy() {
         });
     }
 }
+
+#[test]
+fn an_effect_below_a_map_happens_once() {
+    let define = |host: &Host| above(host, model(host, 1).effectful(), 1, |prompt| prompt);
+    with_home().run(async |fleet| {
+        offer(&fleet, 1, define).await;
+        let map =
+            move |it: Host| async move { define(&it).map(0..16).all(async |it| it.is_ok()).await };
+        assert!(fleet.spawn(0, map).join().await);
+        assert_eq!(fleet.evaluations("model"), 16);
+    });
+}
+
+#[test]
+fn a_peer_bounds_the_calls_that_wait_without_a_job() {
+    let slow = |host: &Host| above(host, model(host, 1), 20, |prompt| prompt);
+    let report = move |host: &Host| above(host, slow(host), 0, |_| 0).place(Place::Home);
+    let test = with_home().configure(|_, node| node.jobs(70).shared_jobs(70).home("node-1"));
+    test.run(async |fleet| {
+        offer(&fleet, 1, report).await;
+        for prompt in 0..220 {
+            fleet.spawn(0, move |host: Host| async move { report(&host).call(&prompt).await });
+        }
+        fleet.sleep(8 * SECOND).await;
+        let runs = fleet.evaluations("after 0");
+        assert!((129..=128 + 70).contains(&runs), "{runs}");
+    });
+}

@@ -6,6 +6,7 @@ import inspect
 import sys
 import threading
 import types
+import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
@@ -226,7 +227,26 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
             return exchange.answer
         with _runs.occupying(exchange):
             value = exchange.start()
-        return finish(exchange.commit(value))
+        answer = finish(exchange.commit(value))
+    if inspect.iscoroutine(value) and answer.value is value:
+        continued = _continue(exchange, value)
+        # It may be cancelled before it begins.
+        weakref.finalize(continued, value.close).atexit = False
+        return Answer(continued, answer.origin, answer.id)
+    return answer
+
+
+async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """Opens an unrecorded run again, as that of an async function below a plain decorator."""
+    if awaiter := _runs.parent():
+        # It does not learn of the calls that follow.
+        awaiter.note_volatile()
+    exchange.is_closed = False
+    try:
+        with exchange.running():
+            return await coroutine
+    finally:
+        exchange.is_closed = True
 
 
 async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
@@ -295,9 +315,19 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
                 try:
                     with producing.paused():
                         resume, given = generator.send, (yield item)
+                except GeneratorExit:
+                    # What it calls while it is closed is nested too.
+                    with exchange.running():
+                        generator.close()
+                    raise
                 except Exception as error:  # noqa: BLE001 (it is passed on)
                     resume, given = generator.throw, error
                 exchange.note_input(given)
+
+
+async def _close_async(exchange: Exchange, generator: AsyncGenerator[Any, Any]) -> None:
+    with exchange.running():
+        await generator.aclose()
 
 
 async def _stream_async(
@@ -313,7 +343,9 @@ async def _stream_async(
         if exchange.answer is not None:
             return
         with producing:
-            async with contextlib.aclosing(exchange.start()) as generator:
+            async with contextlib.AsyncExitStack() as stack:
+                generator = exchange.start()
+                stack.push_async_callback(_close_async, exchange, generator)
                 resume, given = generator.asend, None
                 while True:
                     try:
