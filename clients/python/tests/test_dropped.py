@@ -72,7 +72,9 @@ def test_leaving_a_result_counts_as_a_deadline(count):
     @tool(observed=True, version=1, key=count, name=f"takes {count}")
     def takes():
         with concurrent.futures.ThreadPoolExecutor() as pool:
-            return [it.result() for it in [pool.submit(one, 1), pool.submit(one, 2)][:count]]
+            tasks = [pool.submit(one, 1), pool.submit(one, 2)]
+            tasks[0].number = "the program's own"
+            return [it.result() for it in tasks[:count]]
 
     assert bool(takes.answer().id) == (count == 2)
 

@@ -238,9 +238,9 @@ def _reporting(remote_run: _RemoteRun) -> Iterator[Any]:
 
 def _watched(future: Any) -> Any:
     if run := _runs.caller():
-        vars(future).update(pending=run.pending, number=_runs.next_number())
+        vars(future).update(pending=run.pending, evalmesh_number=_runs.next_number())
         future.__class__ = _task_class(future.__class__)
-        run.pending.add_task(future, future.number)
+        run.pending.add_task(future, future.evalmesh_number)
     return future
 
 
@@ -254,7 +254,8 @@ class _Task(Future[Any]):
     """A task of a pool. Its run may give up waiting for it, and take its result later."""
 
     pending: Pending
-    number: int
+    # Programs tag futures with attributes of their own.
+    evalmesh_number: int
 
     def done(self) -> bool:
         if not (is_done := super().done()):
@@ -283,7 +284,7 @@ class _Task(Future[Any]):
 
     def result(self, timeout: float | None = None) -> Any:
         self.exception(timeout)
-        self.pending.taken.add(self.number)
+        self.pending.taken.add(self.evalmesh_number)
         return super().result()
 
     def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
