@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use super::Tool;
 use super::nested::{Chosen, DefinitionsByName, has_unchecked_calls};
-use super::workspace::Workspace;
+use super::workspace::{Choice, Workspace};
 use crate::error::{EvalError, LimitHit};
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
@@ -180,6 +180,11 @@ impl CallStack {
     pub(super) fn adopt(&mut self, call: &TakenCall, workspace: &Arc<Workspace>) {
         self.calls = call.terms.callers.iter().map(|id| (*id, Arc::clone(workspace))).collect();
         self.innermost = call.session.filter(|_| !self.calls.is_empty());
+    }
+
+    /// Whether one of the tools runs for a peer.
+    pub(super) fn is_for_peer(&self) -> bool {
+        self.calls.iter().any(|(_, workspace)| workspace.choice() == Choice::Sealed)
     }
 
     /// Lets a run that is not on this stack wait for the next call. The stack waits for that run.

@@ -41,7 +41,7 @@ impl<A, T, E> Tool<A, T, E> {
 
     /// The result of a run with an effect cannot reach a peer, who would then repeat the effect.
     pub(super) fn check_effect(&self, call: &Call) -> Result<(), EvalError> {
-        if self.class == Class::Effectful && call.workspace.choice() == Choice::Sealed {
+        if self.class == Class::Effectful && call.callers.is_for_peer() {
             let why = "a tool that runs for a peer cannot ask one that is effectful";
             return Err(Refusal::Arguments(why.to_owned()).into());
         }

@@ -260,14 +260,27 @@ fn a_wait_frees_its_job_whatever_the_policy() {
 
 #[test]
 fn an_effect_below_a_map_happens_once() {
-    let define = |host: &Host| above(host, model(host, 1).effectful(), 1, |prompt| prompt);
-    with_home().run(async |fleet| {
-        offer(&fleet, 1, define).await;
-        let map =
-            move |it: Host| async move { define(&it).map(0..16).all(async |it| it.is_ok()).await };
-        assert!(fleet.spawn(0, map).join().await);
-        assert_eq!(fleet.evaluations("model"), 16);
-    });
+    fn sender(host: &Host) -> Step {
+        above(host, model(host, 1).effectful(), 1, |prompt| prompt)
+    }
+    fn without_ask(host: &Host) -> Step {
+        let sender = sender(host);
+        let function = move |_: Call, prompt: usize| {
+            let sender = sender.clone();
+            async move { Ok(sender.call(&prompt).await?.value) }
+        };
+        host.tool("outer", 1, function).observed().key(&())
+    }
+    for define in [sender, without_ask] {
+        with_home().run(async |fleet| {
+            offer(&fleet, 1, define).await;
+            let map = move |it: Host| async move {
+                define(&it).map(0..16).all(async |it| it.is_ok()).await
+            };
+            assert!(fleet.spawn(0, map).join().await);
+            assert_eq!(fleet.evaluations("model"), 16);
+        });
+    }
 }
 
 #[test]
