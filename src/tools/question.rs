@@ -13,6 +13,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -20,6 +21,7 @@ use tokio::sync::Notify;
 use super::Tool;
 use super::nested::{Chosen, DefinitionsByName, has_unchecked_calls};
 use super::workspace::{Choice, Workspace};
+use crate::client::Host;
 use crate::error::{EvalError, LimitHit};
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
@@ -31,6 +33,11 @@ use crate::request::{Class, Code, Request};
 
 /// Limit on the questions in a chain. Only a tool whose dependencies keep changing reaches it.
 pub(super) const MAX_CHAIN_LEN: usize = 32;
+
+/// A lookup that takes longer is taken to wait for a run.
+const MAX_WAIT_WITH_JOB: Duration = Duration::from_secs(1);
+/// The same before the tool has begun. A wait for absent members must not start a whole `map`.
+const MAX_FIRST_WAIT_WITH_JOB: Duration = Duration::from_secs(9);
 
 /// A reply, its origin (computed, memory, disk or a peer), and the question under which it is
 /// recorded, if any.
@@ -158,7 +165,7 @@ pub(super) struct CallStack {
     /// the job back.
     pub(super) job: Option<Arc<Notify>>,
     /// Whether the tool that has got that job is running.
-    pub(super) has_begun_job: bool,
+    has_begun_job: bool,
 }
 
 impl CallStack {
@@ -180,6 +187,24 @@ impl CallStack {
     pub(super) fn adopt(&mut self, call: &TakenCall, workspace: &Arc<Workspace>) {
         self.calls = call.terms.callers.iter().map(|id| (*id, Arc::clone(workspace))).collect();
         self.innermost = call.session.filter(|_| !self.calls.is_empty());
+    }
+
+    /// Gives the job back during a long wait for a peer or another caller, who may need it.
+    pub(super) async fn freeing_job<R>(
+        &self,
+        host: &Host,
+        mut wait: impl Future<Output = R> + Unpin,
+    ) -> R {
+        if let Some(job) = &self.job {
+            let patience =
+                if self.has_begun_job { MAX_WAIT_WITH_JOB } else { MAX_FIRST_WAIT_WITH_JOB };
+            tokio::select! {
+                biased;
+                found = &mut wait => return found,
+                _ = host.sleep(patience) => job.notify_one(),
+            }
+        }
+        wait.await
     }
 
     /// Whether one of the tools runs for a peer.

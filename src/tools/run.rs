@@ -13,6 +13,7 @@
 //!
 //! Invariant: a reply is recorded only under its full question.
 
+mod claimed;
 mod later;
 mod overtaken;
 mod record;
@@ -22,7 +23,6 @@ mod taped;
 use std::collections::BTreeSet;
 use std::mem::take;
 use std::panic::AssertUnwindSafe;
-use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -51,7 +51,6 @@ use crate::client::{Host, warn_user};
 use crate::error::{EvalError, LimitHit};
 use crate::evaluator::Evaluated;
 use crate::id::{ContentId, Digest};
-use crate::memo::Claim;
 use crate::memo::dependency::{Dependency, Fingerprints, RESULT_ENCODING};
 use crate::node::control::calls;
 use crate::node::{spawn, unix_micros};
@@ -166,71 +165,6 @@ impl Run {
         let may_expire = self.class == Class::Observed && self.host.age_limit().is_some();
         self.replaces_expired = is_unusable && may_expire;
         self
-    }
-
-    /// Runs the tool for all callers who wait for the claim. Returns `None` if the claim ended
-    /// first, for example because a peer had the answer after all.
-    pub(super) async fn with_claim(
-        mut self,
-        mut claim: Claim,
-    ) -> Result<Option<Returned>, EvalError> {
-        self.has_claim = true;
-        let may_give_up = !self.must_finish();
-        self.spawn(async move |run| {
-            let mut running = pin!(run.evaluate(true));
-            let result = tokio::select! {
-                biased;
-                result = &mut running => result,
-                ended = claim.superseded() => {
-                    drop(claim);
-                    // A list may lead to another miss, and a client runs its function only once.
-                    let is_answered =
-                        ended.as_ref().is_ok_and(|it| Dependency::decode_list(&it.reply).is_none());
-                    if may_give_up && is_answered {
-                        return Ok(None);
-                    }
-                    let (reply, recording) = running.await?;
-                    let recorded = match ended {
-                        // Only a reply with further dependencies is recorded by now.
-                        Ok(_) => {
-                            let full_question = recording.ok().map(|(_, question)| question);
-                            full_question.filter(|full| full.id != run.question.id)
-                        }
-                        Err(_) => run.record_unclaimed(recording).await,
-                    };
-                    return Ok(Some((reply, recorded)));
-                }
-            };
-            match result {
-                Ok((reply, Ok((answer, full_question)))) => {
-                    if !run.replaces_expired && Box::pin(run.is_cut_off(&full_question)).await {
-                        claim.abandon("its result has been retracted").await;
-                        return Ok(Some((reply, Some(full_question))));
-                    }
-                    // With a list of dependencies as the answer, the reply is recorded already.
-                    let is_recorded =
-                        claim.commit(answer).await.is_ok() || full_question.id != run.question.id;
-                    if is_recorded && run.replaces_expired {
-                        Box::pin(run.withdraw_expired(&full_question)).await;
-                    }
-                    Ok(Some((reply, is_recorded.then_some(full_question))))
-                }
-                Ok((reply, Err(why))) => {
-                    let is_paid = run.class == Class::Observed;
-                    match why {
-                        NotRecorded::Uncacheable(_) if is_paid => claim.fail(UNCACHEABLE).await,
-                        NotRecorded::Incomplete if is_paid => claim.fail(INCOMPLETE).await,
-                        _ => claim.abandon(why.reason()).await,
-                    }
-                    Ok(Some((reply, None)))
-                }
-                Err(error) => {
-                    claim.fail(error.clone()).await;
-                    Err(error)
-                }
-            }
-        })
-        .await
     }
 
     /// Runs the tool for this caller alone, and records its reply if `records` is set.

@@ -5,7 +5,6 @@
 //! taking turns when that only costs time: the tool is cheap to repeat, or cannot be cached.
 
 use std::pin::pin;
-use std::time::Duration;
 
 use serde::Serialize;
 
@@ -31,11 +30,6 @@ const MAX_FAILED_PAID_RUNS: usize = 4096;
 /// The same for its runs that have succeeded without one of their nested calls. Some tools do that
 /// each time, for example by racing two models.
 const MAX_INCOMPLETE_PAID_RUNS: usize = 8;
-
-/// A lookup that takes longer is taken to wait for a run.
-const MAX_WAIT_WITH_JOB: Duration = Duration::from_secs(1);
-/// The same before the tool has begun. A wait for absent members must not start a whole `map`.
-const MAX_FIRST_WAIT_WITH_JOB: Duration = Duration::from_secs(9);
 
 /// The result of one walk along the chain.
 enum Found {
@@ -250,24 +244,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         !self.workspace.is_foreign() || self.host.age_limit().is_none()
     }
 
-    /// Gives the job back during a long wait for a peer or another caller, who may need it.
-    pub(in crate::tools) async fn freeing_job<R>(
+    /// See `CallStack::freeing_job`.
+    pub(in crate::tools) fn freeing_job<R>(
         &self,
-        mut lookup: impl Future<Output = R> + Unpin,
-    ) -> R {
-        if let Some(job) = &self.callers.job {
-            let patience = if self.callers.has_begun_job {
-                MAX_WAIT_WITH_JOB
-            } else {
-                MAX_FIRST_WAIT_WITH_JOB
-            };
-            tokio::select! {
-                biased;
-                found = &mut lookup => return found,
-                _ = self.host.sleep(patience) => job.notify_one(),
-            }
-        }
-        lookup.await
+        lookup: impl Future<Output = R> + Unpin,
+    ) -> impl Future<Output = R> {
+        self.callers.freeing_job(&self.host, lookup)
     }
 
     /// Ends a walk that has found no reply, unless c804c23 has recorded one.

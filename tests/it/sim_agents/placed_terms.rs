@@ -298,3 +298,26 @@ fn a_peer_bounds_the_calls_that_wait_without_a_job() {
         assert!((129..=128 + 70).contains(&runs), "{runs}");
     });
 }
+
+#[test]
+fn a_run_that_has_ended_frees_its_job_while_it_follows_a_peer() {
+    fn step(host: &Host) -> Step {
+        above(host, model(host, 1).place(Place::Home), 2, |prompt| prompt).pure()
+    }
+    let test = sim::fleet(3).configure(|_, node| node.jobs(4).home("node-1"));
+    test.seeds(2).repeat_every(0).time_limit(120 * SECOND).run(async |fleet| {
+        offer(&fleet, 1, |host| model(host, 1)).await;
+        fleet.delay_messages(SECOND / 500..SECOND / 25);
+        fleet.spawn(0, async |host| {
+            let step = &step(&host);
+            futures::future::join_all((0..24).map(async |it| step.call(&it).await.unwrap())).await;
+        });
+        fleet.sleep(SECOND / 2).await;
+        let map = fleet.spawn(1, async |host| {
+            let report = above(&host, step(&host), 0, |prompt| prompt).pure();
+            report.map(0..24).all(async |it| it.is_ok()).await
+        });
+        assert!(map.join().await);
+        assert_eq!(fleet.evaluations("model"), 24);
+    });
+}
