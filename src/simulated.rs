@@ -10,6 +10,7 @@
 )]
 
 pub(crate) mod lockstep;
+pub(crate) mod wakes;
 
 use std::any::{Any, TypeId};
 use std::cell::RefCell;

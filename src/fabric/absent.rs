@@ -84,16 +84,13 @@ impl Fabric {
     pub(super) fn expected_members(&self, now: Time) -> BTreeSet<NodeId> {
         let is_recent = |at: Time| now - at < PAID_PATIENCE;
         let lost = self.absences.lost_at.iter().filter(|(_, at)| is_recent(**at));
-        let mut expected: BTreeSet<_> = lost.map(|(node, _)| *node).collect();
-        if is_recent(self.absences.since) {
-            expected.extend(self.other_members());
-        }
-        expected.retain(|node| {
-            self.fleet.members.is_member(*node)
-                && !self.is_connected_member(*node)
+        let all = is_recent(self.absences.since).then(|| self.other_members());
+        let is_expected = |node: &NodeId| {
+            !self.is_connected_member(*node)
+                && self.fleet.members.is_member(*node)
                 && !self.banned_until.contains_key(node)
-        });
-        expected
+        };
+        lost.map(|(node, _)| *node).chain(all.into_iter().flatten()).filter(is_expected).collect()
     }
 
     /// Whether a member may tell its name in a moment.

@@ -22,8 +22,17 @@ pub(crate) fn spawn<T: Send + 'static>(
     runtime: &Handle,
     future: impl Future<Output = T> + Send + 'static,
 ) -> Task<T> {
-    let future: BoxFuture<'static, AnyOutput> = Box::pin(future.map(erase));
-    Task { handle: runtime.spawn(future), output: PhantomData }
+    Task { handle: spawn_erased(runtime, Box::pin(future.map(erase))), output: PhantomData }
+}
+
+fn spawn_erased(
+    runtime: &Handle,
+    mut future: BoxFuture<'static, AnyOutput>,
+) -> JoinHandle<AnyOutput> {
+    if simulated::current().is_some() {
+        future = Box::pin(simulated::wakes::watched(future));
+    }
+    runtime.spawn(future)
 }
 
 /// Runs work that may wait for the disk on a blocking thread. A simulation makes it a task.

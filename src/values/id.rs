@@ -55,8 +55,23 @@ pub(crate) fn plain_bytes<'de, const LEN: usize, D: Deserializer<'de>>(
 macro_rules! id_type {
     ($(#[$meta:meta])* $name:ident, $len:literal) => {
         $(#[$meta])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub struct $name(#[serde(deserialize_with = "plain_bytes")] [u8; $len]);
+
+        impl Ord for $name {
+            /// The order of the bytes. The first one mostly decides, without a call of `memcmp`.
+            #[inline]
+            fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+                self.0[0].cmp(&other.0[0]).then_with(|| self.0.cmp(&other.0))
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl $name {
             /// Makes an id from its bytes.

@@ -18,6 +18,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeMetrics};
 
 use super::trace::Context;
+use crate::simulated::wakes::Wakes;
 use crate::simulated::{self, ClockWatchers, Process as _};
 
 pub(super) struct Process<'a> {
@@ -32,6 +33,7 @@ pub(super) struct Process<'a> {
     /// Sets `woken`.
     waker: Waker,
     marker: Arc<Marker>,
+    wakes: Arc<Wakes>,
     /// The time on the runtime's clock.
     clock: Duration,
     /// The tick up to which its timers have fired.
@@ -96,6 +98,7 @@ impl<'a> Process<'a> {
         let woken = Arc::<Flag>::default();
         Self {
             active_at: context.trace.now(),
+            wakes: context.statics.get(),
             context: Arc::new(context),
             handle: runtime.handle().clone(),
             metrics: runtime.metrics(),
@@ -171,12 +174,21 @@ impl<'a> Process<'a> {
         has_run
     }
 
+    /// Whether no spawned task is ready, and a timer can wake none without [`Wakes`] noticing.
+    fn sees_all_wakes(&self) -> bool {
+        self.busy_ticks == 0
+            && self.metrics.global_queue_depth() == 0
+            && self.metrics.num_alive_tasks() == self.wakes.watched_tasks() + 1
+    }
+
     /// Returns whether any task ran.
     ///
     /// The runtime polls the future of `block_on`, then one task, and then its timers. The task is
     /// the oldest that is ready. So if the marker runs in the turn after it was queued, nothing
     /// else is ready. The future is always ready, so the runtime never moves its clock by itself.
     fn run_until_idle(&mut self, now: Duration) -> bool {
+        let sees_all_wakes = self.sees_all_wakes();
+        self.wakes.clear();
         let Self { runtime: Some(runtime), tasks, woken, waker, marker, polls_left, clock, .. } =
             self
         else {
@@ -203,6 +215,8 @@ impl<'a> Process<'a> {
             has_run |= is_woken;
             if !has_fired_timers {
                 has_fired_timers = true;
+            } else if sees_all_wakes && !has_run && !self.wakes.has_any() {
+                return Poll::Ready(());
             } else if marker.is_queued() {
                 is_idle = false;
                 has_run = true;
@@ -253,3 +267,31 @@ const MAX_SLACK: Duration = Duration::from_secs(1);
 /// Time passes after this many polls, so that a task may spin until another one has done its part.
 const POLLS_PER_TICK: u32 = 500;
 const MAX_BUSY_TICKS: u32 = 1000;
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+    use crate::{node, sim};
+
+    #[test]
+    fn a_timer_fires_at_the_same_time_whoever_has_spawned_its_task() {
+        async fn nap(millis: u64) -> u128 {
+            let began = Instant::now();
+            sleep(Duration::from_millis(millis)).await;
+            began.elapsed().as_millis()
+        }
+        sim::fleet(1).seeds(1).run(async |_| {
+            // From here on, each nap begins at a tick.
+            nap(1).await;
+            let _watched = node::spawn(&Handle::current(), std::future::pending::<()>());
+            for millis in [1, 19, 100, 3000] {
+                let took = nap(millis).await;
+                assert!(took <= u128::from(millis + millis / 20), "{took} for {millis}");
+                assert_eq!(node::spawn(&Handle::current(), nap(millis)).await.unwrap(), took);
+                assert_eq!(tokio::spawn(nap(millis)).await.unwrap(), took);
+            }
+        });
+    }
+}
