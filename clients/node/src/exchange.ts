@@ -26,6 +26,7 @@ import {
   ofModule,
   repeat,
   variable,
+  warnIfLate,
   warnOfFormer,
 } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
@@ -97,7 +98,10 @@ export class Exchange {
     }
     // Work that outlives its run belongs to the next one around that.
     let parent = current.getStore();
-    while (parent instanceof Exchange && parent.isClosed) parent = parent.#parent;
+    const ended: Definition[] = [];
+    for (; parent instanceof Exchange && parent.isClosed; parent = parent.#parent) {
+      ended.push(parent.#tool);
+    }
     if (parent instanceof Exchange) [this.#parent, parent.hasChildren] = [parent, true];
     this.#dir = tool.options.dir ?? (this.#parent ? this.#parent.#dir : process.cwd());
     this.#tape = (this.#parent && this.#parent.#tape) ?? tapeOf(tool.options);
@@ -107,6 +111,7 @@ export class Exchange {
       if (this.#parent) this.#parent.#isVolatile = true;
       throw error;
     }
+    warnIfLate(tool, ended, { dir: this.#dir, tape: this.#tape, accept: this.accept });
     const outer = this.#parent;
     if (!outer) return;
     this.#inherited = inherited(tool.options, { ...outer.#tool.options, ...outer.#inherited });

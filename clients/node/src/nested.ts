@@ -140,6 +140,20 @@ export function isDerivedToRun({ options: { policy }, variant }: Definition): bo
   return isDerived && (policy === "write-only" || policy === "disabled");
 }
 
+/** Warns if a call lacks a setting only because the tool that has started its work has ended. */
+export function warnIfLate(inner: Definition, ended: Definition[], settings: Options): void {
+  for (const outer of ended) {
+    for (const name of ["dir", "tape", "accept"] as const) {
+      const lost = (name === "tape" || inner.options[name] === undefined) && outer.options[name];
+      if (!lost || lost === settings[name]) continue;
+      warnOnce(
+        `\`${inner.name}\` does not get the \`${name}\` of \`${outer.name}\`, which has ended; ` +
+          "let that wait for the work that it starts",
+      );
+    }
+  }
+}
+
 export function warnOfFormer(inner: Definition, outer: Definition): void {
   warn(inner, outer, FORMER);
 }

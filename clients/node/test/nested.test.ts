@@ -375,6 +375,9 @@ test("work that outlives its tool belongs to the one around that", async () => {
   const start = tool("start job", starting, { volatile: true });
   const supervising = () => start().then(() => (open?.(), job));
   equal(await tool("supervise", supervising, { volatile: true, dir: "below" })(), true);
+  const below = start.options({ dir: "below" });
+  equal(await below().then(() => (open?.(), job)), false);
+  match(String(await warnings()), /does not get the `dir` of `start job`/);
 });
 
 test("forget does not wait for a run that waits for it", async () => {

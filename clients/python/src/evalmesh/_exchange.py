@@ -52,6 +52,8 @@ class Exchange:
     is_closed = False
     # The claim of a stream that cannot go on during this call.
     holds_up: str | None = None
+    # Whether it stays open for that task; see `_late`.
+    has_returned_task = False
     _has_children = False
     _is_volatile = False
     # Whether the claim ended during the run: the node exited, or another caller was faster.
@@ -127,7 +129,8 @@ class Exchange:
 
     def __exit__(self, *_: object) -> None:
         self.withdraw()
-        self.is_closed = True
+        if not self.has_returned_task:
+            self.is_closed = True
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True
         if self._parent and self._parent.is_memoised and self._made:
@@ -152,11 +155,15 @@ class Exchange:
             self._parent.pending.set_awaited(self, is_awaited)
 
     def permit(self) -> contextlib.AbstractAsyncContextManager[None]:
-        return _permits.permit(self._parent)
+        return _permits.permit(self._parent and self._parent.lender())
+
+    def lender(self) -> "Exchange | None":
+        """The call that lends its place to those that are nested in this one."""
+        return (self._parent and self._parent.lender()) if self.has_returned_task else self
 
     def _hang_up(self) -> None:
         """Abandons the claim, if there is one."""
-        if self._claim and self._items:
+        if self._claim and self._items and not sys.is_finalizing():
             _abandoned.note(self.request)
         response, self._response, self._claim = self._response, None, None
         if response:
@@ -491,7 +498,7 @@ class Exchange:
         if given is not None:
             self._is_volatile = True
             # It may close the stream next. An exception is an ordinary way to do that.
-            if self._claim and not isinstance(given, Exception):
+            if self._claim and not isinstance(given, BaseException):
                 self._give_up(TypeError("a value was sent to it"))
 
     async def _encode(self, value: Any, is_item: bool = False) -> Any:

@@ -89,14 +89,22 @@ def caller() -> Any:
     return run if run and not run.is_closed else None
 
 
+def _enclosing() -> list[Any]:
+    if run := current.get():
+        return list(run.stack()) if run.is_closed else [run]
+    if (started := starter.get()) and not started.is_shared:
+        return [run for it in started.stack if (run := it())]
+    return []
+
+
 def parent() -> Any:
     """The run in which a call is nested: the `caller`, or after its end one around that."""
-    stack: list[Run | None] = []
-    if run := current.get():
-        stack = run.stack() if run.is_closed else [run]
-    elif (started := starter.get()) and not started.is_shared:
-        stack = [it() for it in started.stack]
-    return next((it for it in stack if it and not it.is_closed), None)
+    return next((it for it in _enclosing() if not it.is_closed), None)
+
+
+def ended() -> Iterator[Any]:
+    """The runs within the `parent` that the present work has outlived."""
+    return itertools.takewhile(lambda it: it.is_closed, _enclosing())
 
 
 def possible_caller() -> Any:

@@ -6,11 +6,10 @@ import inspect
 import sys
 import threading
 import types
-import weakref
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
-from . import _concurrency, _runs
+from . import _concurrency, _late, _runs
 from ._bindings import TOOL
 from ._call import Call
 from ._definition import NO_KEY, Answer, Definition, Options
@@ -200,7 +199,7 @@ def _async_generator(tool: Definition, begin: Callable[[], None]) -> Any:
         begin()
         stream: Any = _stream_async(tool, args, kwargs)
         async with contextlib.aclosing(stream):
-            advance = anext(stream)
+            advance = _begin_wrapped(stream, None)
             while True:
                 try:
                     item = await advance
@@ -208,10 +207,22 @@ def _async_generator(tool: Definition, begin: Callable[[], None]) -> Any:
                     return
                 try:
                     advance = stream.asend((yield item))
-                except Exception as error:  # noqa: BLE001 (it is passed on)
+                except GeneratorExit:
+                    raise
+                except BaseException as error:  # noqa: BLE001 (it is passed on)
                     advance = stream.athrow(error)
 
     return async_generator
+
+
+def _begin_wrapped(generator: AsyncGenerator[Any, Any], sent: None) -> Awaitable[Any]:
+    """The first step of a generator that its wrapper closes. The event loop must not do so too."""
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(None, (lambda _: None) if hooks.finalizer else None)
+    try:
+        return generator.asend(sent)
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
 
 
 def _forget(tool: Definition, /, *args: Any, **kwargs: Any) -> bool:
@@ -227,26 +238,7 @@ def _answer(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
             return exchange.answer
         with _runs.occupying(exchange):
             value = exchange.start()
-        answer = finish(exchange.commit(value))
-    if inspect.iscoroutine(value) and answer.value is value:
-        continued = _continue(exchange, value)
-        # It may be cancelled before it begins.
-        weakref.finalize(continued, value.close).atexit = False
-        return Answer(continued, answer.origin, answer.id)
-    return answer
-
-
-async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """Opens an unrecorded run again, as that of an async function below a plain decorator."""
-    if awaiter := _runs.parent():
-        # It does not learn of the calls that follow.
-        awaiter.note_volatile()
-    exchange.is_closed = False
-    try:
-        with exchange.running():
-            return await coroutine
-    finally:
-        exchange.is_closed = True
+        return _late.extend(exchange, finish(exchange.commit(value)))
 
 
 async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answer[Any]:
@@ -258,7 +250,7 @@ async def _answer_async(tool: Definition, /, *args: Any, **kwargs: Any) -> Answe
                 return exchange.answer
             with exchange.running(), _noting_cancellation(exchange):
                 value = await exchange.start()
-            return await exchange.commit(value)
+            return _late.extend(exchange, await exchange.commit(value))
 
 
 @contextlib.contextmanager
@@ -283,6 +275,7 @@ def _noting_cancellation(exchange: Exchange) -> Generator[None, None, None]:
 def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool) -> Exchange:
     exchange = Exchange(tool, args, kwargs, blocking)
     _concurrency.check_nesting(tool.name, exchange.stack())
+    _late.warn_if_late(exchange)
     exchange.holds_up = held_up_by(exchange)
     return exchange
 
@@ -302,7 +295,9 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
             _refuse_input(tool, (yield items[0]))
         if exchange.answer is not None:
             return exchange.answer.value
-        with producing, contextlib.closing(exchange.start()) as generator:
+        with producing, contextlib.ExitStack() as stack:
+            generator = exchange.start()
+            stack.callback(_close, exchange, generator)
             resume, given = generator.send, None
             while True:
                 try:
@@ -316,13 +311,16 @@ def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[A
                     with producing.paused():
                         resume, given = generator.send, (yield item)
                 except GeneratorExit:
-                    # What it calls while it is closed is nested too.
-                    with exchange.running():
-                        generator.close()
                     raise
-                except Exception as error:  # noqa: BLE001 (it is passed on)
+                except BaseException as error:  # noqa: BLE001 (it is passed on)
                     resume, given = generator.throw, error
                 exchange.note_input(given)
+
+
+def _close(exchange: Exchange, generator: Generator[Any, Any, Any]) -> None:
+    """What it calls while it is closed is nested too."""
+    with exchange.running():
+        generator.close()
 
 
 async def _close_async(exchange: Exchange, generator: AsyncGenerator[Any, Any]) -> None:
@@ -346,7 +344,8 @@ async def _stream_async(
             async with contextlib.AsyncExitStack() as stack:
                 generator = exchange.start()
                 stack.push_async_callback(_close_async, exchange, generator)
-                resume, given = generator.asend, None
+                resume: Callable[[Any], Any] = functools.partial(_begin_wrapped, generator)
+                given = None
                 while True:
                     try:
                         with exchange.running(), _noting_cancellation(exchange):
@@ -359,6 +358,8 @@ async def _stream_async(
                     try:
                         with producing.paused():
                             resume, given = generator.asend, (yield item)
-                    except Exception as error:  # noqa: BLE001 (it is passed on)
+                    except GeneratorExit:
+                        raise
+                    except BaseException as error:  # noqa: BLE001 (it is passed on)
                         resume, given = generator.athrow, error
                     exchange.note_input(given)

@@ -1,0 +1,76 @@
+"""Calls that begin after the function of their tool has returned.
+
+A coroutine or task that it has returned is still its work. Anything else may serve other callers
+by now, as a worker does that was started on first use.
+"""
+
+import contextlib
+import inspect
+import sys
+import weakref
+from collections.abc import Coroutine
+from concurrent.futures import Future
+from typing import Any
+
+from . import _permits, _runs
+from ._definition import Answer
+from ._errors import warn_once
+from ._exchange import Exchange
+
+
+def extend(exchange: Exchange, answer: Answer[Any]) -> Answer[Any]:
+    """Lets a run last as long as the work that it has returned. Such a result is never recorded."""
+    value = _extended(exchange, answer.value)
+    return answer if value is answer.value else Answer(value, answer.origin, answer.id)
+
+
+def _extended(exchange: Exchange, value: Any) -> Any:
+    if inspect.iscoroutine(value):
+        continued = _continue(exchange, value)
+        # It may be cancelled before it begins.
+        weakref.finalize(continued, value.close).atexit = False
+        return continued
+    # A bare future is no work, and may wait for a shared worker.
+    bare = (Future, getattr(sys.modules.get("asyncio"), "Future", Future))
+    if isinstance(value, bare) and type(value) not in bare and not value.done():
+        exchange.has_returned_task, exchange.is_closed = True, False
+        value.add_done_callback(lambda _: setattr(exchange, "is_closed", True))
+    return value
+
+
+async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> Any:
+    if awaiter := _runs.parent():
+        # It does not learn of the calls that follow.
+        awaiter.note_volatile()
+    async with _permit(awaiter):
+        exchange.is_closed = False
+        try:
+            with exchange.running():
+                value = await coroutine
+        finally:
+            exchange.is_closed = True
+    return _extended(exchange, value)
+
+
+def _permit(awaiter: Exchange | None) -> contextlib.AbstractAsyncContextManager[None]:
+    import asyncio
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        # Another library runs the coroutine.
+        return contextlib.nullcontext()
+    return _permits.permit(awaiter and awaiter.lender())
+
+
+def warn_if_late(call: Exchange) -> None:
+    """Warns if a call lacks a setting only because the tool that has started its work has ended."""
+    for run in _runs.ended():
+        for name in ("dir", "tape", "accept"):
+            is_lost = name in run.tool.options and (name == "tape" or name not in call.tool.options)
+            own = call.accepted() if name == "accept" else call.request.get(name)
+            if is_lost and run.request.get(name) != own:
+                warn_once(
+                    f"`{call.tool.name}` does not get the `{name}` of `{run.tool.name}`, which has "
+                    "ended; let that wait for the work that it starts"
+                )

@@ -1,0 +1,128 @@
+"""Calls that begin while their tool ends, or later."""
+
+import asyncio
+import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from evalmesh import CacheWarning, _permits, tool
+
+pytestmark = [pytest.mark.usefixtures("node"), pytest.mark.filterwarnings("ignore:the result of")]
+below = tool(observed=True, version=1, key=None, dir="below")
+
+
+@pytest.fixture
+def finds_file():
+    Path("below").mkdir()
+    Path("below/file").touch()
+    return tool(version=1, name="finds_file")(lambda call: call.exists("file"))
+
+
+def test_the_work_that_a_tool_returns_keeps_its_directory(finds_file):
+    has_returned = threading.Event()
+
+    async def look():
+        return finds_file()
+
+    @below
+    def returns(kind):
+        if kind == "thread":
+            return pool.submit(lambda: has_returned.wait() and finds_file())
+        return asyncio.create_task(look()) if kind == "task" else look()
+
+    @below
+    async def returns_later():
+        return look()
+
+    async def main():
+        return [await returns("coroutine"), await returns("task"), await (await returns_later())]
+
+    assert asyncio.run(main()) == [True] * 3
+    with ThreadPoolExecutor() as pool:
+        future = returns("thread")
+        has_returned.set()
+        assert future.result()
+
+
+def test_other_work_that_outlives_its_tool_gets_a_warning(finds_file):
+    tasks = []
+
+    async def look():
+        return finds_file()
+
+    @below
+    def starts():
+        tasks.append(asyncio.create_task(look()))
+
+    async def main():
+        starts()
+        return await tasks[0]
+
+    with pytest.warns(CacheWarning, match="does not get the `dir` of `starts`"):
+        assert not asyncio.run(main())
+
+
+def test_a_stream_tidies_up_in_its_directory_however_it_ends(finds_file):
+    seen, left = [], []
+
+    @below
+    def tidies():
+        try:
+            yield
+        except BaseException as error:
+            seen.append((type(error), finds_file()))
+            raise
+
+    @tool(volatile=True, dir="below")
+    async def tidies_async():
+        try:
+            yield
+        except BaseException as error:
+            seen.append((type(error), finds_file()))
+            raise
+
+    async def main():
+        with contextlib.suppress(asyncio.CancelledError):
+            async with contextlib.asynccontextmanager(tidies_async)():
+                raise asyncio.CancelledError
+        # The loop closes them in any order.
+        for _ in range(12):
+            left.append(tidies_async())
+            await anext(left[-1])
+        await left[0].aclose()
+
+    with contextlib.suppress(SystemExit), contextlib.contextmanager(tidies)():
+        raise SystemExit
+    asyncio.run(main())
+    next(tidies())
+    ends = [SystemExit, asyncio.CancelledError] + [GeneratorExit] * 13
+    assert seen == [(it, True) for it in ends]
+
+
+def test_a_returned_coroutine_keeps_to_the_limit_of_calls(monkeypatch):
+    monkeypatch.setattr(_permits, "_MAX_CONCURRENT", 1)
+    running = []
+
+    @tool(volatile=True)
+    async def counts():
+        running.append(None)
+        await asyncio.sleep(0.05)
+        count = len(running)
+        running.pop()
+        return count
+
+    @tool(volatile=True)
+    def decorated():
+        return counts()
+
+    @tool(volatile=True)
+    async def outer():
+        return await decorated()
+
+    async def main():
+        return await asyncio.gather(*(it() for it in [decorated, outer] * 3))
+
+    assert asyncio.run(main()) == [1] * 6
