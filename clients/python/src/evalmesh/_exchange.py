@@ -71,7 +71,7 @@ class Exchange:
         self, tool: Definition, args: tuple[Any, ...], kwargs: dict[str, Any], blocking: bool
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
-        self._process, self._started = os.getpid(), _pauses.now()
+        self.process, self._started = os.getpid(), _pauses.now()
         self._begin()
 
     def _begin(self) -> None:
@@ -247,7 +247,7 @@ class Exchange:
         parent = self._parent
         if parent._claim and parent._claim[1] == body["parent"]:
             parent._claim, parent._is_lost = None, True
-        if parent._process != self._process:
+        if parent.process != self.process:
             # A forked worker has outlived that call, whose directory and tape no longer apply.
             parent.is_closed = True
             self._begin()

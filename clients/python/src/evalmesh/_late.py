@@ -66,6 +66,9 @@ def _permit(awaiter: Exchange | None) -> contextlib.AbstractAsyncContextManager[
 def warn_if_late(call: Exchange) -> None:
     """Warns if a call lacks a setting only because the tool that has started its work has ended."""
     for run in _runs.ended():
+        # The worker of a pool keeps the context in which it was forked, whoever it works for.
+        if run.process != call.process:
+            return
         for name in ("dir", "tape", "accept"):
             is_lost = name in run.tool.options and (name == "tape" or name not in call.tool.options)
             own = call.accepted() if name == "accept" else call.request.get(name)
