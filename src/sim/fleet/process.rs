@@ -290,7 +290,7 @@ mod tests {
                 let took = nap(millis).await;
                 assert!(took <= u128::from(millis + millis / 20), "{took} for {millis}");
                 assert_eq!(node::spawn(&Handle::current(), nap(millis)).await.unwrap(), took);
-                assert_eq!(tokio::spawn(nap(millis)).await.unwrap(), took);
+                assert_eq!(Handle::current().spawn(nap(millis)).await.unwrap(), took);
             }
         });
     }
