@@ -159,7 +159,7 @@ export class Exchange {
   }
 
   withPermit<T>(work: () => Promise<T>): Promise<T> {
-    return unwatched(() => withPermit(this.#parent, work));
+    return unwatched(() => withPermit(this.#tool.name, this.#parent, work));
   }
 
   close(): void {

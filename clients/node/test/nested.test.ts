@@ -380,6 +380,14 @@ test("work that outlives its tool belongs to the one around that", async () => {
   match(String(await warnings()), /does not get the `dir` of `start job`/);
 });
 
+test("a call gets a place although all others wait for it", async () => {
+  const model = tool("late model", () => 1, { volatile: true });
+  const shared = setTimeout(1).then(() => model());
+  const waits = tool("waits for it", () => shared, { volatile: true });
+  const all = await Promise.all(Array.from({ length: 210 }, () => waits()));
+  deepEqual(new Set(all), new Set([1]));
+});
+
 test("forget does not wait for a run that waits for it", async () => {
   const options = { observed: true, version: 1, key: null };
   const spelling = function* () {

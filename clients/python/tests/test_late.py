@@ -47,21 +47,29 @@ def test_the_work_that_a_tool_returns_keeps_its_directory(finds_file):
         assert future.result()
 
 
-def test_other_work_that_outlives_its_tool_gets_a_warning(finds_file):
-    tasks = []
+@pytest.mark.parametrize("kind", ["task", "executor", "thread"])
+def test_other_work_that_outlives_its_tool_gets_a_warning(finds_file, kind):
+    jobs, has_ended = [], threading.Event()
 
     async def look():
+        if kind == "executor":
+            return await asyncio.get_running_loop().run_in_executor(None, finds_file)
         return finds_file()
 
-    @below
+    @tool(volatile=True, dir="below", name=kind)
     def starts():
-        tasks.append(asyncio.create_task(look()))
+        if kind != "thread":
+            return jobs.append(asyncio.create_task(look()))
+        thread = threading.Thread(target=lambda: has_ended.wait() and finds_file())
+        thread.start()
+        return jobs.append(asyncio.to_thread(thread.join))
 
     async def main():
         starts()
-        return await tasks[0]
+        has_ended.set()
+        return await jobs[0]
 
-    with pytest.warns(CacheWarning, match="does not get the `dir` of `starts`"):
+    with pytest.warns(CacheWarning, match=f"does not get the `dir` of `{kind}`"):
         assert not asyncio.run(main())
 
 
@@ -103,7 +111,8 @@ def test_a_stream_tidies_up_in_its_directory_however_it_ends(finds_file):
 
 
 def test_a_returned_coroutine_keeps_to_the_limit_of_calls(monkeypatch):
-    monkeypatch.setattr(_permits, "_MAX_CONCURRENT", 1)
+    monkeypatch.setattr(_permits, "_SHARED_PLACES", 1)
+    monkeypatch.setattr(_permits, "_OWN_PLACES", 0)
     running = []
 
     @tool(volatile=True)

@@ -510,7 +510,8 @@ print(report("{tmp_path}/main"), end="")
 
 
 def test_nested_calls_share_one_limit(monkeypatch):
-    monkeypatch.setattr("evalmesh._permits._MAX_CONCURRENT", 3)
+    monkeypatch.setattr("evalmesh._permits._SHARED_PLACES", 3)
+    monkeypatch.setattr("evalmesh._permits._OWN_PLACES", 0)
     running = set()
 
     @tool(pure=True, version=1, key=None)

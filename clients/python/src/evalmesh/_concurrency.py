@@ -88,15 +88,19 @@ def _may_serve_all(thread: threading.Thread) -> bool:
 
 
 def _start_thread(start: Any, thread: threading.Thread) -> None:
-    if (run := _runs.possible_caller() or _runs.parent()) and thread.ident is None:
-        stack = [weakref.ref(it) for it in run.stack()]
-        starter = _runs.Starter(stack, _may_serve_all(thread) or not _runs.parent())
+    run, starter = _runs.possible_caller() or _runs.parent(), None
+    settings = () if _may_serve_all(thread) else _runs.settings()
+    if (run or settings) and thread.ident is None:
+        if run:
+            stack = [weakref.ref(it) for it in run.stack()]
+            starter = _runs.Starter(stack, _may_serve_all(thread) or not _runs.parent())
         work = thread.run
 
         def run_nested() -> None:
             # The thread and this function refer to each other.
             vars(thread).pop("run", None)
             _runs.starter.set(starter)
+            _runs.handed.set(settings)
             work()
 
         vars(thread)["run"] = run_nested
@@ -105,7 +109,8 @@ def _start_thread(start: Any, thread: threading.Thread) -> None:
 
 def _for_thread(pool: Any, task: Callable[..., Any]) -> Callable[..., Any]:
     """The thread of a pool works for whoever has submitted its task."""
-    if _runs.possible_caller() or _runs.parent():
+    settings = _runs.settings()
+    if _runs.possible_caller() or _runs.parent() or settings:
         _shared_pools.add(pool)
     elif pool not in _shared_pools:
         return task
@@ -113,6 +118,7 @@ def _for_thread(pool: Any, task: Callable[..., Any]) -> Callable[..., Any]:
 
     def nested(*args: Any, **kwargs: Any) -> Any:
         _runs.starter.set(starter)
+        _runs.handed.set(settings)
         with _runs.occupying(run):
             return task(*args, **kwargs)
 
@@ -403,7 +409,7 @@ def end_with_loop(call: Any) -> None:
 def _close_loop(close: Any, loop: Any) -> None:
     close(loop)
     for call in list(_calls_by_loop.pop(loop, ())):
-        call.withdraw()
+        call.leave()
 
 
 @functools.cache

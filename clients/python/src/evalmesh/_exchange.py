@@ -54,6 +54,7 @@ class Exchange:
     holds_up: str | None = None
     # Whether it stays open for that task; see `_late`.
     has_returned_task = False
+    is_left = False
     _has_children = False
     _is_volatile = False
     # Whether the claim ended during the run: the node exited, or another caller was faster.
@@ -127,6 +128,11 @@ class Exchange:
         self._hang_up()
         self._is_lost = False
 
+    def leave(self) -> None:
+        """As `withdraw`, when the task or event loop of its caller has ended."""
+        self.withdraw()
+        self.is_left = True
+
     def __exit__(self, *_: object) -> None:
         self.withdraw()
         if not self.has_returned_task:
@@ -155,7 +161,7 @@ class Exchange:
             self._parent.pending.set_awaited(self, is_awaited)
 
     def permit(self) -> contextlib.AbstractAsyncContextManager[None]:
-        return _permits.permit(self._parent and self._parent.lender())
+        return _permits.permit(self.tool.name, self._parent and self._parent.lender())
 
     def lender(self) -> "Exchange | None":
         """The call that lends its place to those that are nested in this one."""

@@ -42,7 +42,7 @@ async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> 
     if awaiter := _runs.parent():
         # It does not learn of the calls that follow.
         awaiter.note_volatile()
-    async with _permit(awaiter):
+    async with _permit(exchange.tool.name, awaiter):
         exchange.is_closed = False
         try:
             with exchange.running():
@@ -52,7 +52,7 @@ async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> 
     return _extended(exchange, value)
 
 
-def _permit(awaiter: Exchange | None) -> contextlib.AbstractAsyncContextManager[None]:
+def _permit(tool: str, awaiter: Exchange | None) -> contextlib.AbstractAsyncContextManager[None]:
     import asyncio
 
     try:
@@ -60,20 +60,19 @@ def _permit(awaiter: Exchange | None) -> contextlib.AbstractAsyncContextManager[
     except RuntimeError:
         # Another library runs the coroutine.
         return contextlib.nullcontext()
-    return _permits.permit(awaiter and awaiter.lender())
+    return _permits.permit(tool, awaiter and awaiter.lender())
 
 
 def warn_if_late(call: Exchange) -> None:
     """Warns if a call lacks a setting only because the tool that has started its work has ended."""
-    for run in _runs.ended():
+    parent = _runs.parent()
+    for name, value, tool, process, began in _runs.settings():
         # The worker of a pool keeps the context in which it was forked, whoever it works for.
-        if run.process != call.process:
-            return
-        for name in ("dir", "tape", "accept"):
-            is_lost = name in run.tool.options and (name == "tape" or name not in call.tool.options)
-            own = call.accepted() if name == "accept" else call.request.get(name)
-            if is_lost and run.request.get(name) != own:
-                warn_once(
-                    f"`{call.tool.name}` does not get the `{name}` of `{run.tool.name}`, which has "
-                    "ended; let that wait for the work that it starts"
-                )
+        has_ended = process == call.process and not (parent and began <= parent.began)
+        if not has_ended or (name != "tape" and name in call.tool.options):
+            continue
+        if value != (call.accepted() if name == "accept" else call.request.get(name)):
+            warn_once(
+                f"`{call.tool.name}` does not get the `{name}` of `{tool}`, which has ended; let "
+                "that wait for the work that it starts"
+            )

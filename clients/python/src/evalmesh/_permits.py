@@ -1,6 +1,7 @@
 """Limits how many async calls are open. Each takes up to two sockets, of perhaps only 1,024.
 
-A running call lends its place to one nested call at a time, so that waiting cannot deadlock.
+A running call lends its place to one nested call at a time, so that waiting cannot deadlock. Each
+tool also has a few places of its own: its caller may hold a semaphore for which all others wait.
 """
 
 import collections
@@ -12,13 +13,15 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     import asyncio
 
-_MAX_CONCURRENT = 200
+_SHARED_PLACES, _OWN_PLACES = 192, 8
+# So many tools at a time have their own places.
+_MAX_TOOLS = 16
 
 
 class _Pool:
     def __init__(self, free: int) -> None:
         self.free = free
-        # A call waits in two pools, and the first to have a permit completes its future.
+        # A call waits in several pools, and the first to have a permit completes its future.
         self.waiting: collections.deque[asyncio.Future[_Pool]] = collections.deque()
 
     def release(self) -> None:
@@ -30,16 +33,20 @@ class _Pool:
 
 
 _pools: weakref.WeakValueDictionary[object, _Pool] = weakref.WeakValueDictionary()
+_of_tools: weakref.WeakValueDictionary[object, _Pool] = weakref.WeakValueDictionary()
 
 
 @contextlib.asynccontextmanager
-async def permit(parent: object | None) -> AsyncIterator[None]:
+async def permit(tool: str, parent: object | None) -> AsyncIterator[None]:
     import asyncio  # slow, and most programs do not need it
     import encodings.idna  # noqa: F401 (sockets need it, perhaps when no descriptor is left)
 
     loop = asyncio.get_running_loop()
     pools = [_pools.setdefault((loop, parent), _Pool(1))] if parent else []
-    pools.append(_pools.setdefault(loop, _Pool(_MAX_CONCURRENT)))
+    pools.append(_pools.setdefault(loop, _Pool(_SHARED_PLACES)))
+    is_full = not any(it.free for it in pools)
+    if is_full and ((loop, tool) in _of_tools or len(_of_tools) < _MAX_TOOLS):
+        pools.append(_of_tools.setdefault((loop, tool), _Pool(_OWN_PLACES)))
     granted: asyncio.Future[_Pool] = loop.create_future()
     if pool := next((it for it in pools if it.free), None):
         pool.free -= 1

@@ -11,6 +11,7 @@ import sys
 import threading
 import weakref
 from collections.abc import Iterator
+from typing import Any
 
 from ._errors import warn_once
 from ._exchange import Exchange
@@ -46,10 +47,16 @@ def withdraw_own_runs(forgetting: Exchange) -> None:
             run.withdraw()
 
 
-def _task_or_thread() -> object:
+def _task() -> "weakref.ref[Any] | None":
+    """Weak, since the result or error of a task may hold a stream, which must be dropped."""
     with contextlib.suppress(KeyError, AttributeError, RuntimeError):
-        return sys.modules["asyncio"].current_task() or threading.get_ident()
-    return threading.get_ident()
+        if task := sys.modules["asyncio"].current_task():
+            return weakref.ref(task)
+    return None
+
+
+def task_or_thread() -> object:
+    return _task() or threading.get_ident()
 
 
 def held_up_by(call: Exchange) -> str | None:
@@ -58,7 +65,7 @@ def held_up_by(call: Exchange) -> str | None:
     The earlier ones have told the node that they wait for it, and so have the call's callers.
     """
     for stream in reversed(_consumed.get()):
-        if (it := stream()) and it._reader == _task_or_thread() and it._paused_at is not None:
+        if (it := stream()) and it._reader == task_or_thread() and it._paused_at is not None:
             run, callers = it._exchange, call.stack()[1:]
             if run.claim and (not callers or callers[0] in run.stack()):
                 return run.claim[1]
@@ -72,7 +79,9 @@ class Producing:
         """The consumer is a thread or a task."""
         self._consumer, self._exchange = consumer, exchange
         # A task may read a plain generator too.
-        self._reader = _task_or_thread()
+        self._reader = task_or_thread()
+        # The task that has taken the last item.
+        self._holder: weakref.ref[Any] | None = None
         self._question = _question(exchange)
         self._paused_at: float | None = None
         self._mark = weakref.ref(self)
@@ -82,6 +91,7 @@ class Producing:
         request = self._exchange.request
         policy = request.get("policy", "normal")
         for other in tuple(_by_question.get(self._question, ())):
+            other._withdraw_if_left()
             if policy == "disabled" or not await self._is_awaited_by(other):
                 continue
             if policy in ("write-only", "replay") or "tape" in request:
@@ -112,14 +122,37 @@ class Producing:
                 return False
         return True
 
+    def _withdraw_if_left(self, _: object = None) -> None:
+        """The traceback of a failed task keeps its generators open for as long as it is kept."""
+        # `exception()` would silence asyncio's warning that nobody has looked at it.
+        task = self._holder and self._holder()
+        has_failed = task and (task.cancelled() or getattr(task, "_exception", None) is not None)
+        if has_failed and self._paused_at is not None:
+            self._exchange.leave()
+
+    def _hand_to(self, holder: "weakref.ref[Any] | None") -> None:
+        if holder == self._holder:
+            return
+        if self._holder and (task := self._holder()):
+            task.remove_done_callback(self._withdraw_if_left)
+        if holder and (task := holder()):
+            task.add_done_callback(self._withdraw_if_left, context=contextvars.Context())
+        self._holder = holder
+
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """While the consumer has an item."""
+        if self._exchange.is_memoised:
+            self._hand_to(_task())
         self._paused_at = now()
         self._exchange.pauses.set_paused(True)
         self._exchange.set_awaited(False)
+        had_claim = self._exchange.claim
         try:
             yield
+            if had_claim and self._exchange.is_left:
+                name = self._exchange.tool.name
+                warn_once(f"the stream `{name}` is not cached, because its task or loop has ended")
         finally:
             self._paused_at = None
             self._exchange.pauses.set_paused(False)
@@ -133,6 +166,7 @@ class Producing:
             _consumed.set((*_consumed.get(), self._mark))
 
     def __exit__(self, *_: object) -> None:
+        self._hand_to(None)
         if self in (producers := _by_question.get(self._question, [])):
             _consumed.set(tuple(it for it in _consumed.get() if it is not self._mark))
             producers.remove(self)

@@ -40,10 +40,22 @@ class Starter(NamedTuple):
     """Whether it was made a daemon. Such a one is often started on first use, and serves all."""
 
 
+class Setting(NamedTuple):
+    """An option that a run passes on to its nested calls. This does not keep the run."""
+
+    name: str
+    value: object
+    tool: str
+    process: int
+    began: int
+
+
 # The innermost call whose function is running.
 current: contextvars.ContextVar[Any] = contextvars.ContextVar("call", default=None)
 # An event loop or a library's worker runs the jobs of others in their contexts, which lack this.
 starter: contextvars.ContextVar[Starter | None] = contextvars.ContextVar("starter", default=None)
+# The `settings` of the code that has given this thread its work.
+handed: contextvars.ContextVar[tuple[Setting, ...]] = contextvars.ContextVar("handed", default=())
 _started: "weakref.WeakSet[Run]" = weakref.WeakSet()
 _numbers = itertools.count()
 _last_fork = -1
@@ -89,22 +101,27 @@ def caller() -> Any:
     return run if run and not run.is_closed else None
 
 
-def _enclosing() -> list[Any]:
-    if run := current.get():
-        return list(run.stack()) if run.is_closed else [run]
-    if (started := starter.get()) and not started.is_shared:
-        return [run for it in started.stack if (run := it())]
-    return []
-
-
 def parent() -> Any:
     """The run in which a call is nested: the `caller`, or after its end one around that."""
-    return next((it for it in _enclosing() if not it.is_closed), None)
+    stack: list[Run | None] = []
+    if run := current.get():
+        stack = run.stack() if run.is_closed else [run]
+    elif (started := starter.get()) and not started.is_shared:
+        stack = [it() for it in started.stack]
+    return next((it for it in stack if it and not it.is_closed), None)
 
 
-def ended() -> Iterator[Any]:
-    """The runs within the `parent` that the present work has outlived."""
-    return itertools.takewhile(lambda it: it.is_closed, _enclosing())
+def settings() -> tuple[Setting, ...]:
+    """Those of the runs that have led to the present code, whether or not they have ended."""
+    if not (innermost := current.get()):
+        return handed.get()
+    own = (
+        Setting(name, run.request.get(name), run.tool.name, run.process, run.began)
+        for run in innermost.stack()
+        for name in ("dir", "tape", "accept")
+        if name in run.tool.options
+    )
+    return (*own, *(it for it in handed.get() if it.began > innermost.began))
 
 
 def possible_caller() -> Any:

@@ -16,7 +16,7 @@ from ._definition import NO_KEY, Answer, Definition, Options
 from ._errors import Error
 from ._exchange import Exchange
 from ._http import finish
-from ._producing import Producing, held_up_by, withdraw_own_runs
+from ._producing import Producing, held_up_by, task_or_thread, withdraw_own_runs
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -331,15 +331,14 @@ async def _close_async(exchange: Exchange, generator: AsyncGenerator[Any, Any]) 
 async def _stream_async(
     tool: Definition, args: Args, kwargs: dict[str, Any]
 ) -> AsyncGenerator[Any, Any]:
-    import asyncio
-
     with _begin(tool, args, kwargs, blocking=False) as exchange:
-        producing = Producing(asyncio.current_task(), exchange)
+        producing = Producing(task_or_thread(), exchange)
         await producing.avoid_deadlock()
         while items := await exchange.look_up():
             _refuse_input(tool, (yield items[0]))
         if exchange.answer is not None:
             return
+        _concurrency.end_with_loop(exchange)
         with producing:
             async with contextlib.AsyncExitStack() as stack:
                 generator = exchange.start()

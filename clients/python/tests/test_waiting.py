@@ -1,0 +1,72 @@
+"""A call does not wait for one that cannot go on."""
+
+import asyncio
+
+import pytest
+
+from evalmesh import tool
+
+pytestmark = pytest.mark.usefixtures("node")
+
+
+def test_a_call_gets_a_place_although_all_others_wait_for_its_semaphore():
+    limit = asyncio.Semaphore(4)
+
+    @tool(volatile=True)
+    async def model():
+        return 1
+
+    async def ask():
+        async with limit:
+            return await model()
+
+    summary = tool(volatile=True, name="summary")(ask)
+
+    @tool(volatile=True)
+    async def report():
+        return sum(await asyncio.gather(summary(), ask()))
+
+    async def main():
+        return await asyncio.wait_for(asyncio.gather(*(report() for _ in range(210))), 120)
+
+    assert asyncio.run(main()) == [2] * 210
+
+
+@tool(observed=True, version=1)
+async def letters(case):
+    for it in "ab":
+        yield it
+
+
+async def read(case, error=None):
+    stream, items = letters(case), []
+    async for it in stream:
+        if error:
+            raise error
+        items.append(it)
+    return items
+
+
+@pytest.mark.parametrize("error", [ConnectionError, asyncio.CancelledError])
+def test_the_kept_error_of_a_task_does_not_keep_the_claim_of_its_stream(error):
+    async def main():
+        with pytest.raises(error) as _kept:
+            await asyncio.create_task(read(error.__name__, error))
+        return await asyncio.wait_for(read(error.__name__), 30)
+
+    assert asyncio.run(main()) == ["a", "b"]
+
+
+def test_a_stream_on_a_closed_loop_does_not_keep_its_claim():
+    loop, left = asyncio.new_event_loop(), letters("closed")
+    loop.run_until_complete(anext(left))
+    loop.close()
+    assert asyncio.run(asyncio.wait_for(read("closed"), 30)) == ["a", "b"]
+
+
+def test_a_hit_can_be_read_on_one_loop_after_another():
+    items, hit = asyncio.run(read("loops")), letters("loops")
+    for item in [*items, None]:
+        loop = asyncio.new_event_loop()
+        assert loop.run_until_complete(anext(hit, None)) == item
+        loop.close()
