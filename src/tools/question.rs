@@ -155,6 +155,8 @@ pub(super) struct CallStack {
     /// For each tool, the id of its first question (the one with its arguments only) and its
     /// directory.
     calls: Vec<(ContentId, Arc<Workspace>)>,
+    /// The questions that they have claimed on this node.
+    pub(super) claims: Vec<ContentId>,
     /// The question of the innermost tool for which other callers may wait.
     innermost: Option<ContentId>,
     /// The same, if that is the last of them.
@@ -178,6 +180,7 @@ impl CallStack {
     ) -> Self {
         self.calls.push((question.first, Arc::clone(workspace)));
         self.claimed = has_claim.then_some(question.id);
+        self.claims.extend(self.claimed);
         self.innermost = self.claimed.or(self.innermost);
         self.has_begun_job = self.job.is_some();
         Self { has_incomplete_answer: Arc::default(), ..self }

@@ -201,9 +201,10 @@ impl Node {
     ) -> Result<(Answer, Report), EvalError> {
         let (request, number) = (&resolved.request, ticket.number);
         let (need, accept) = (Need::of(request), self.sources_for(request));
+        let task = Task::new(need.clone(), accept, only).nested(!ticket.terms.callers.is_empty());
         let (sender, mut assigned) = oneshot::channel();
         self.dispatch(|state| {
-            state.dispatcher.add(number, Task::new(need.clone(), accept, only));
+            state.dispatcher.add(number, task);
             state.waiting.insert(number, sender);
         });
         let (mut refusals, mut last_error) = (Vec::new(), None);

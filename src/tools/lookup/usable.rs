@@ -25,7 +25,7 @@ const FROM_THE_FUTURE: &str = "runs again, because an answer with a `max_age` is
 /// How many nested answers are looked up at a time. Each may be a round trip to a peer.
 const CHECKS_AT_ONCE: usize = 8;
 /// Long enough to find a usable answer that is there beside its run.
-const MAX_WAIT_FOR_GENERATOR: Duration = Duration::from_secs(1);
+const MAX_WAIT_BESIDE_RUN: Duration = Duration::from_secs(1);
 
 /// What a lookup finds out about a recorded reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -202,19 +202,20 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(found.map(|found| found.reply).filter(|reply| reply.answer() == used.answer))
     }
 
-    /// Waits for a run that is under way, except for that of a generator, whose consumer may be
-    /// this very caller. The outer tool then runs, and its nested call joins that run if it can.
+    /// Waits for a run that is under way, unless that may wait for this caller: it encloses the
+    /// call, or is a generator. The outer tool then runs, and joins that run if it can.
     async fn nested_answer(
         &self,
         used: &UsedAnswer,
         terms: Terms,
     ) -> Result<Option<Answer>, EvalError> {
         let lookup = Box::pin(self.host.answer_on_terms(used.id, used.accept.clone(), terms));
-        if self.workspace.is_foreign() && Generators::of(&self.host).has(used.id) {
+        let is_generator = self.workspace.is_foreign() && Generators::of(&self.host).has(used.id);
+        if is_generator || self.callers.claims.contains(&used.id) {
             return tokio::select! {
                 biased;
                 found = lookup => found,
-                true = self.host.sleep(MAX_WAIT_FOR_GENERATOR) => Ok(None),
+                true = self.host.sleep(MAX_WAIT_BESIDE_RUN) => Ok(None),
             };
         }
         lookup.await

@@ -1,7 +1,8 @@
 //! Decides which node gets which of this node's tasks. It has no I/O and no clock.
 //!
 //! There is no scheduler for the fleet. Each node hands out its own tasks, the oldest first, as
-//! jobs become free. A peer that is full says so, and is left alone for a moment.
+//! jobs become free. A peer that is full says so, and is left alone for a moment. Nested calls go
+//! before the others: a peer that is full of its own work still takes them, as it may wait for one.
 //!
 //! Invariant: a task is on at most one node, and is begun on at most [`MAX_FAILURES`] peers.
 
@@ -19,7 +20,13 @@ pub(crate) struct Dispatcher {
     workers: BTreeMap<NodeId, Worker>,
     /// By a number that grows with each task.
     tasks: BTreeMap<u64, Task>,
-    waiting: BTreeSet<u64>,
+    waiting: BTreeSet<(Rank, u64)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Nested,
+    Direct,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +42,7 @@ struct Worker {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Task {
+    rank: Rank,
     need: Need,
     accept: Accept,
     /// The one node that may have it.
@@ -47,7 +55,13 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) fn new(need: Need, accept: Accept, only: Option<NodeId>) -> Self {
-        Self { need, accept, only, excluded: BTreeSet::new(), failures: 0, node: None }
+        let rank = Rank::Direct;
+        Self { rank, need, accept, only, excluded: BTreeSet::new(), failures: 0, node: None }
+    }
+
+    /// Says whether a running tool waits for it.
+    pub(crate) fn nested(self, is_nested: bool) -> Self {
+        Self { rank: if is_nested { Rank::Nested } else { Rank::Direct }, ..self }
     }
 
     /// This node counts as able until it has tried.
@@ -102,8 +116,8 @@ impl Dispatcher {
     }
 
     pub(crate) fn add(&mut self, number: u64, task: Task) {
+        self.waiting.insert((task.rank, number));
         self.tasks.insert(number, task);
-        self.waiting.insert(number);
     }
 
     /// Gives waiting tasks to nodes with free jobs: first this one, then the least busy.
@@ -112,7 +126,7 @@ impl Dispatcher {
         let mut free: Vec<_> = self.workers.iter_mut().filter(|(_, it)| is_free(it)).collect();
         // The tasks of one list are alike, so if one fits nowhere, the next ones are skipped.
         let (mut assigned, mut unfit) = (Vec::new(), None);
-        for number in &self.waiting {
+        for (_, number) in &self.waiting {
             let Some(task) = self.tasks.get_mut(number).filter(|_| !free.is_empty()) else { break };
             if unfit.as_ref() == Some(&*task) {
                 continue;
@@ -133,7 +147,7 @@ impl Dispatcher {
             free.retain(|(_, worker)| is_free(worker));
         }
         for (number, _) in &assigned {
-            self.waiting.remove(number);
+            self.waiting.remove(&(self.tasks[number].rank, *number));
         }
         assigned
     }
@@ -171,14 +185,15 @@ impl Dispatcher {
             task.only.get_or_insert(self.me);
         }
         let goes_on = task.failures < MAX_FAILURES || task.only == Some(self.me);
-        self.waiting.extend(goes_on.then_some(number));
+        self.waiting.extend(goes_on.then_some((task.rank, number)));
         goes_on
     }
 
     pub(crate) fn remove(&mut self, number: u64) {
         self.release(number);
-        self.tasks.remove(&number);
-        self.waiting.remove(&number);
+        if let Some(task) = self.tasks.remove(&number) {
+            self.waiting.remove(&(task.rank, number));
+        }
     }
 }
 
@@ -221,6 +236,18 @@ mod tests {
         assert_eq!(dispatcher.assign(BUSY_REST), [(1, node(1))]);
         dispatcher.remove(0);
         assert_eq!(dispatcher.assign(BUSY_REST), [(2, node(0))]);
+    }
+
+    #[test]
+    fn a_nested_call_passes_those_that_a_peer_turns_away() {
+        let mut dispatcher = dispatcher(1, 2);
+        let nested = dispatcher.tasks[&0].clone().nested(true);
+        dispatcher.assign(NOW);
+        dispatcher.add(2, nested);
+        assert!(dispatcher.retry(1, node(1), Setback::Busy, NOW));
+        assert_eq!(dispatcher.assign(BUSY_REST), [(2, node(1))]);
+        dispatcher.remove(2);
+        assert_eq!(dispatcher.assign(BUSY_REST), [(1, node(1))]);
     }
 
     #[test]

@@ -94,3 +94,27 @@ fn an_answer_from_the_future_has_no_age_even_if_it_cannot_be_stored() {
         });
     }
 }
+
+#[test]
+fn a_check_does_not_wait_for_the_run_that_encloses_it() {
+    /// The page `from` redirects to the other one.
+    fn resolve(host: &Host, from: u8) -> Tool<u8, u8, ToolError> {
+        let inner = host.clone();
+        let function = move |call: Call, page: u8| -> futures::future::BoxFuture<'static, _> {
+            let me = resolve(&inner, from);
+            Box::pin(async move {
+                Ok(if page == from { call.ask(&me, &(1 - page)).await?.value } else { page })
+            })
+        };
+        host.tool("resolve", 1, function).observed().key(&()).max_age(60 * SECOND)
+    }
+    sim::fleet(1).seeds(1).repeat_every(0).run(async |fleet| {
+        for (from, page) in [(0, 1), (0, 0), (1, 1)] {
+            let began = fleet.now();
+            let call = move |host: Host| async move { resolve(&host, from).call(&page).await };
+            assert_eq!(fleet.spawn(0, call).join().await.unwrap().value, 1 - from);
+            assert!(fleet.now() < began + 5 * SECOND);
+            fleet.sleep(35 * SECOND).await;
+        }
+    });
+}
