@@ -47,7 +47,7 @@ def test_the_work_that_a_tool_returns_keeps_its_directory(finds_file):
         assert future.result()
 
 
-@pytest.mark.parametrize("kind", ["task", "executor", "thread"])
+@pytest.mark.parametrize("kind", ["task", "executor", "thread", "returned"])
 def test_other_work_that_outlives_its_tool_gets_a_warning(finds_file, kind):
     jobs, has_ended = [], threading.Event()
 
@@ -58,6 +58,9 @@ def test_other_work_that_outlives_its_tool_gets_a_warning(finds_file, kind):
 
     @tool(volatile=True, dir="below", name=kind)
     def starts():
+        if kind == "returned":
+            inner = tool(volatile=True, name="inner")(lambda: asyncio.create_task(look()))
+            return jobs.append(inner())
         if kind != "thread":
             return jobs.append(asyncio.create_task(look()))
         thread = threading.Thread(target=lambda: has_ended.wait() and finds_file())

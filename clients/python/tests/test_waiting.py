@@ -70,3 +70,27 @@ def test_a_hit_can_be_read_on_one_loop_after_another():
         loop = asyncio.new_event_loop()
         assert loop.run_until_complete(anext(hit, None)) == item
         loop.close()
+
+
+def test_the_kept_error_of_a_tool_does_not_keep_the_claim_of_its_stream():
+    @tool(volatile=True)
+    async def fails():
+        await read("tool", ValueError)
+
+    async def main():
+        with pytest.raises(ValueError) as _kept:
+            await fails()
+        return await read("tool")
+
+    assert asyncio.run(main()) == ["a", "b"]
+
+
+def test_a_refresh_that_was_left_and_then_finished_is_recorded():
+    async def finish():
+        return [it async for it in refresh]
+
+    loop, refresh = asyncio.new_event_loop(), letters.options(policy="write-only")("refresh")
+    loop.run_until_complete(anext(refresh))
+    loop.close()
+    assert asyncio.run(finish()) == ["b"]
+    assert letters.options(max_age=float("inf")).forget("refresh")

@@ -172,6 +172,8 @@ class Definition:
             raise ValueError(f"the policy must be one of {', '.join(typing.get_args(Policy))}")
         other = copy.copy(self)
         other.options = {**self.options, **options}
+        if options.get("max_age") == float("inf"):
+            del other.options["max_age"]
         for name in options.keys() & {"dir", "tape"}:
             other.options[name] = os.path.abspath(other.options[name])
         other._is_new, run = False, _runs.running()

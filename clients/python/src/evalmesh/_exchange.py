@@ -53,7 +53,7 @@ class Exchange:
     # The claim of a stream that cannot go on during this call.
     holds_up: str | None = None
     # Whether it stays open for that task; see `_late`.
-    has_returned_task = False
+    _has_returned_task = False
     is_left = False
     _has_children = False
     _is_volatile = False
@@ -73,6 +73,7 @@ class Exchange:
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
         self.process, self._started = os.getpid(), _pauses.now()
+        self._open_for_tasks: set[Exchange] = set()
         self._begin()
 
     def _begin(self) -> None:
@@ -129,14 +130,34 @@ class Exchange:
         self._is_lost = False
 
     def leave(self) -> None:
-        """As `withdraw`, when the task or event loop of its caller has ended."""
-        self.withdraw()
-        self.is_left = True
+        """As `withdraw`, when the task, tool or event loop that has called it has ended."""
+        # Nobody waits for a refresh, and another reader may finish it.
+        if not (self.tool.is_stream and self._policy == "write-only"):
+            self.is_left |= bool(self._claim or self._is_lost)
+            self.withdraw()
 
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
+        """Ends the nesting of calls, also for the tasks that its inner tools have returned."""
+        self.is_closed = True
+        for inner in self._open_for_tasks.copy():
+            inner.close()
+        if self._parent:
+            self._parent._open_for_tasks.discard(self)
+
+    def stay_open_for_task(self) -> None:
+        self._has_returned_task, self.is_closed = True, False
+        if self._parent:
+            self._parent._open_for_tasks.add(self)
+
+    def __exit__(self, failure: object, *_: object) -> None:
         self.withdraw()
-        if not self.has_returned_task:
-            self.is_closed = True
+        if failure and failure is not GeneratorExit:
+            # The traceback keeps the streams open that the function was reading.
+            for call in self.pending.calls - self.pending.awaited:
+                if isinstance(call, Exchange) and (call._claim or call._is_lost):
+                    call.leave()
+        if not self._has_returned_task:
+            self.close()
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True
         if self._parent and self._parent.is_memoised and self._made:
@@ -165,7 +186,7 @@ class Exchange:
 
     def lender(self) -> "Exchange | None":
         """The call that lends its place to those that are nested in this one."""
-        return (self._parent and self._parent.lender()) if self.has_returned_task else self
+        return (self._parent and self._parent.lender()) if self._has_returned_task else self
 
     def _hang_up(self) -> None:
         """Abandons the claim, if there is one."""

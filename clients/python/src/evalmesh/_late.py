@@ -33,8 +33,8 @@ def _extended(exchange: Exchange, value: Any) -> Any:
     # A bare future is no work, and may wait for a shared worker.
     bare = (Future, getattr(sys.modules.get("asyncio"), "Future", Future))
     if isinstance(value, bare) and type(value) not in bare and not value.done():
-        exchange.has_returned_task, exchange.is_closed = True, False
-        value.add_done_callback(lambda _: setattr(exchange, "is_closed", True))
+        exchange.stay_open_for_task()
+        value.add_done_callback(lambda _: exchange.close())
     return value
 
 
@@ -48,7 +48,7 @@ async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> 
             with exchange.running():
                 value = await coroutine
         finally:
-            exchange.is_closed = True
+            exchange.close()
     return _extended(exchange, value)
 
 

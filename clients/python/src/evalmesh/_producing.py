@@ -147,12 +147,11 @@ class Producing:
         self._paused_at = now()
         self._exchange.pauses.set_paused(True)
         self._exchange.set_awaited(False)
-        had_claim = self._exchange.claim
         try:
             yield
-            if had_claim and self._exchange.is_left:
+            if self._exchange.is_left:
                 name = self._exchange.tool.name
-                warn_once(f"the stream `{name}` is not cached, because its task or loop has ended")
+                warn_once(f"the stream `{name}` is not recorded, since a reader or loop has ended")
         finally:
             self._paused_at = None
             self._exchange.pauses.set_paused(False)
