@@ -156,6 +156,10 @@ function warnOfCopies({ name, fields, identity, function: toolFunction }: Defini
 export function withOptions(definition: Definition, options: Options, isNew = false): Definition {
   const unknown = Object.keys(options).filter((option) => !OPTIONS.includes(option));
   if (unknown.length > 0) throw new TypeError(`unknown option ${unknown.join(", ")}`);
+  // JSON would turn these into `null`, which is no limit.
+  if (Number.isNaN(options.maxAge) || options.maxAge === -Infinity) {
+    throw new TypeError(`maxAge is ${options.maxAge}; give it a number of seconds`);
+  }
   const { dir, tape, ...rest } = { ...definition.options, ...options };
   const other = {
     ...definition,

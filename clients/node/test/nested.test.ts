@@ -1,4 +1,4 @@
-import { deepEqual, equal, match, notEqual, rejects } from "node:assert/strict";
+import { deepEqual, equal, match, notEqual, rejects, throws } from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
@@ -401,6 +401,10 @@ test("forget does not wait for a run that waits for it", async () => {
   const regrets: Tool<[], boolean> = tool("regrets", () => regrets.forget(), options);
   equal((await regrets.answer()).id, null);
   match(String(await warnings()), /forgets an answer/);
+});
+
+test("an age that is not a number is refused", () => {
+  throws(() => tool("ageless", () => 1, { maxAge: NaN }), /maxAge is NaN/);
 });
 
 test("a stream ages while its consumer holds it up", async () => {

@@ -138,3 +138,20 @@ def test_a_returned_coroutine_keeps_to_the_limit_of_calls(monkeypatch):
         return await asyncio.gather(*(it() for it in [decorated, outer] * 3))
 
     assert asyncio.run(main()) == [1] * 6
+
+
+@pytest.mark.parametrize("owner", ["inner", "outer"])
+def test_a_task_keeps_its_directory_when_another_tool_passes_it_on(finds_file, owner):
+    def define(name, function):
+        return tool(volatile=True, name=name, **{"dir": "below"} if name == owner else {})(function)
+
+    async def look():
+        return finds_file()
+
+    inner = define("inner", lambda: asyncio.create_task(look()))
+    outer = define("outer", lambda: asyncio.wait_for(inner(), 30))
+
+    async def main():
+        return await outer()
+
+    assert asyncio.run(main())

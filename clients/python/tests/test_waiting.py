@@ -74,8 +74,14 @@ def test_a_hit_can_be_read_on_one_loop_after_another():
 
 def test_the_kept_error_of_a_tool_does_not_keep_the_claim_of_its_stream():
     @tool(volatile=True)
+    async def passes_on():
+        async for it in letters("tool"):
+            yield it
+
+    @tool(volatile=True)
     async def fails():
-        await read("tool", ValueError)
+        stream = passes_on()
+        raise ValueError(await asyncio.wait_for(anext(stream), 30))
 
     async def main():
         with pytest.raises(ValueError) as _kept:
@@ -94,3 +100,26 @@ def test_a_refresh_that_was_left_and_then_finished_is_recorded():
     loop.close()
     assert asyncio.run(finish()) == ["b"]
     assert letters.options(max_age=float("inf")).forget("refresh")
+
+
+def test_a_failed_tool_leaves_a_stream_to_the_task_that_still_reads_it():
+    has_item, has_failed, tasks = asyncio.Event(), asyncio.Event(), []
+
+    async def show():
+        async for _ in letters("live"):
+            has_item.set()
+            await has_failed.wait()
+
+    @tool(volatile=True)
+    async def fails():
+        tasks.append(asyncio.create_task(show()))
+        raise ValueError(await has_item.wait())
+
+    async def main():
+        with pytest.raises(ValueError):
+            await fails()
+        has_failed.set()
+        await tasks[0]
+
+    asyncio.run(main())
+    assert letters.forget("live")

@@ -9,7 +9,7 @@ import json
 import os
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from . import (
     _abandoned,
@@ -34,9 +34,6 @@ from ._http import Connection, finish
 from ._pending import DOUBT, Pending
 from ._values import to_json
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
 # Tells the node for which calls the policy "once" decides together.
 _RUN = os.urandom(8).hex()
 _FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew"
@@ -53,7 +50,11 @@ class Exchange:
     # The claim of a stream that cannot go on during this call.
     holds_up: str | None = None
     # Whether it stays open for that task; see `_late`.
-    _has_returned_task = False
+    has_returned_task = False
+    # Whether it stays closed, which one that has returned a coroutine does not.
+    is_over = False
+    # The task or thread that has an item, while its generator waits.
+    holder: object = None
     is_left = False
     _has_children = False
     _is_volatile = False
@@ -73,7 +74,6 @@ class Exchange:
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
         self.process, self._started = os.getpid(), _pauses.now()
-        self._open_for_tasks: set[Exchange] = set()
         self._begin()
 
     def _begin(self) -> None:
@@ -119,9 +119,6 @@ class Exchange:
         self._calls: list[_nested.Made] = []
         self._policy = self.request.get("policy")
 
-    def __enter__(self) -> "Self":
-        return self
-
     def withdraw(self) -> None:
         """Lets the function go on unrecorded, so that nobody waits for it."""
         if self._watch and (resumed := self._watch.end()):
@@ -136,28 +133,19 @@ class Exchange:
             self.is_left |= bool(self._claim or self._is_lost)
             self.withdraw()
 
-    def close(self) -> None:
-        """Ends the nesting of calls, also for the tasks that its inner tools have returned."""
-        self.is_closed = True
-        for inner in self._open_for_tasks.copy():
-            inner.close()
-        if self._parent:
-            self._parent._open_for_tasks.discard(self)
+    def _leave_streams(self) -> None:
+        """The traceback of a failure keeps the streams open that its task or thread was reading."""
+        for call in self.pending.calls.copy():
+            if isinstance(call, Exchange) and _runs.is_present_or_done(call.holder):
+                call.leave()
+                call._leave_streams()
 
-    def stay_open_for_task(self) -> None:
-        self._has_returned_task, self.is_closed = True, False
-        if self._parent:
-            self._parent._open_for_tasks.add(self)
-
-    def __exit__(self, failure: object, *_: object) -> None:
+    def end(self, has_failed: bool) -> None:
         self.withdraw()
-        if failure and failure is not GeneratorExit:
-            # The traceback keeps the streams open that the function was reading.
-            for call in self.pending.calls - self.pending.awaited:
-                if isinstance(call, Exchange) and (call._claim or call._is_lost):
-                    call.leave()
-        if not self._has_returned_task:
-            self.close()
+        if has_failed:
+            self._leave_streams()
+        if not self.has_returned_task:
+            self.is_closed = True
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True
         if self._parent and self._parent.is_memoised and self._made:
@@ -186,7 +174,7 @@ class Exchange:
 
     def lender(self) -> "Exchange | None":
         """The call that lends its place to those that are nested in this one."""
-        return (self._parent and self._parent.lender()) if self._has_returned_task else self
+        return (self._parent and self._parent.lender()) if self.has_returned_task else self
 
     def _hang_up(self) -> None:
         """Abandons the claim, if there is one."""

@@ -17,6 +17,10 @@ from ._definition import Answer
 from ._errors import warn_once
 from ._exchange import Exchange
 
+# For a run, the inner ones that are open for a task, and have one of its options.
+_borrowers: "weakref.WeakKeyDictionary[Exchange, weakref.WeakSet[Exchange]]"
+_borrowers = weakref.WeakKeyDictionary()
+
 
 def extend(exchange: Exchange, answer: Answer[Any]) -> Answer[Any]:
     """Lets a run last as long as the work that it has returned. Such a result is never recorded."""
@@ -28,14 +32,50 @@ def _extended(exchange: Exchange, value: Any) -> Any:
     if inspect.iscoroutine(value):
         continued = _continue(exchange, value)
         # It may be cancelled before it begins.
-        weakref.finalize(continued, value.close).atexit = False
+        weakref.finalize(continued, _drop, exchange, value).atexit = False
         return continued
     # A bare future is no work, and may wait for a shared worker.
     bare = (Future, getattr(sys.modules.get("asyncio"), "Future", Future))
     if isinstance(value, bare) and type(value) not in bare and not value.done():
-        exchange.stay_open_for_task()
-        value.add_done_callback(lambda _: exchange.close())
+        exchange.has_returned_task, exchange.is_closed = True, False
+        for name in _runs.PASSED_ON:
+            owners = [it for it in exchange.stack() if name in it.tool.options]
+            if owners and (owner := owners[-1 if name == "tape" else 0]) is not exchange:
+                _borrowers.setdefault(owner, weakref.WeakSet()).add(exchange)
+                if owner.is_over:
+                    _end(owner)
+        value.add_done_callback(lambda _: _end(exchange))
+    else:
+        _end(exchange)
     return value
+
+
+def _drop(run: Exchange, coroutine: Coroutine[Any, Any, Any]) -> None:
+    if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+        _end(run)
+    coroutine.close()
+
+
+def _end(run: Exchange) -> None:
+    """Its options must not outlast it in a task, which may be a shared worker."""
+    run.is_closed = run.is_over = True
+    for inner in list(_borrowers.pop(run, ())):
+        _end(inner)
+
+
+class Ending:
+    """Encloses a call, and ends it unless it has a result for `extend`."""
+
+    def __init__(self, call: Exchange) -> None:
+        self._call = call
+
+    def __enter__(self) -> Exchange:
+        return self._call
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        self._call.end(has_failed=failure not in (None, GeneratorExit))
+        if failure or self._call.tool.is_stream:
+            _end(self._call)
 
 
 async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> Any:
@@ -47,8 +87,10 @@ async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> 
         try:
             with exchange.running():
                 value = await coroutine
-        finally:
-            exchange.close()
+        except BaseException:
+            _end(exchange)
+            raise
+        exchange.is_closed = True
     return _extended(exchange, value)
 
 

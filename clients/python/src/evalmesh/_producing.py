@@ -7,8 +7,6 @@ for it if that consumer is waiting for the second call.
 import contextlib
 import contextvars
 import os
-import sys
-import threading
 import weakref
 from collections.abc import Iterator
 from typing import Any
@@ -16,6 +14,7 @@ from typing import Any
 from ._errors import warn_once
 from ._exchange import Exchange
 from ._pauses import now
+from ._runs import current_task, task_or_thread
 from ._values import to_json
 
 # A consumer that keeps an item for so long is taken to wait for the second call.
@@ -45,18 +44,6 @@ def withdraw_own_runs(forgetting: Exchange) -> None:
     for run in [*streams, *forgetting.stack()[1:]]:
         if _question(run) == question:
             run.withdraw()
-
-
-def _task() -> "weakref.ref[Any] | None":
-    """Weak, since the result or error of a task may hold a stream, which must be dropped."""
-    with contextlib.suppress(KeyError, AttributeError, RuntimeError):
-        if task := sys.modules["asyncio"].current_task():
-            return weakref.ref(task)
-    return None
-
-
-def task_or_thread() -> object:
-    return _task() or threading.get_ident()
 
 
 def held_up_by(call: Exchange) -> str | None:
@@ -143,8 +130,8 @@ class Producing:
     def paused(self) -> Iterator[None]:
         """While the consumer has an item."""
         if self._exchange.is_memoised:
-            self._hand_to(_task())
-        self._paused_at = now()
+            self._hand_to(current_task())
+        self._paused_at, self._exchange.holder = now(), task_or_thread()
         self._exchange.pauses.set_paused(True)
         self._exchange.set_awaited(False)
         try:
@@ -153,7 +140,7 @@ class Producing:
                 name = self._exchange.tool.name
                 warn_once(f"the stream `{name}` is not recorded, since a reader or loop has ended")
         finally:
-            self._paused_at = None
+            self._paused_at = self._exchange.holder = None
             self._exchange.pauses.set_paused(False)
             self._exchange.set_awaited(True)
 

@@ -9,12 +9,16 @@ import contextvars
 import inspect
 import itertools
 import os
+import sys
 import threading
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Generator, Iterator
 from typing import Any, NamedTuple, Protocol
 
 from ._pending import Pending
+
+# The options that a nested call takes from its caller.
+PASSED_ON = ("dir", "tape", "accept")
 
 
 class Run(Protocol):
@@ -87,6 +91,24 @@ def next_number() -> int:
     return next(_numbers)
 
 
+def current_task() -> "weakref.ref[Any] | None":
+    """Weak, since the result or error of a task may hold a stream, which must be dropped."""
+    with contextlib.suppress(KeyError, AttributeError, RuntimeError):
+        if task := sys.modules["asyncio"].current_task():
+            return weakref.ref(task)
+    return None
+
+
+def task_or_thread() -> object:
+    return current_task() or threading.get_ident()
+
+
+def is_present_or_done(worker: object) -> bool:
+    """For a result of `task_or_thread`. `wait_for` may take an item in a task of its own."""
+    is_done = isinstance(worker, weakref.ref) and (not (task := worker()) or task.done())
+    return is_done or worker == task_or_thread()
+
+
 def running() -> Run | None:
     """The call whose function the present code is part of. A task may outlive that."""
     run: Run | None = current.get()
@@ -118,7 +140,7 @@ def settings() -> tuple[Setting, ...]:
     own = (
         Setting(name, run.request.get(name), run.tool.name, run.process, run.began)
         for run in innermost.stack()
-        for name in ("dir", "tape", "accept")
+        for name in PASSED_ON
         if name in run.tool.options
     )
     return (*own, *(it for it in handed.get() if it.began > innermost.began))

@@ -16,7 +16,7 @@ from ._definition import NO_KEY, Answer, Definition, Options
 from ._errors import Error
 from ._exchange import Exchange
 from ._http import finish
-from ._producing import Producing, held_up_by, task_or_thread, withdraw_own_runs
+from ._producing import Producing, held_up_by, withdraw_own_runs
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -272,12 +272,14 @@ def _noting_cancellation(exchange: Exchange) -> Generator[None, None, None]:
             exchange.pending.doubt = "its task was cancelled, perhaps by its own `TaskGroup`"
 
 
-def _begin(tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool) -> Exchange:
+def _begin(
+    tool: Definition, args: Args, kwargs: dict[str, Any], blocking: bool
+) -> contextlib.AbstractContextManager[Exchange]:
     exchange = Exchange(tool, args, kwargs, blocking)
     _concurrency.check_nesting(tool.name, exchange.stack())
     _late.warn_if_late(exchange)
     exchange.holds_up = held_up_by(exchange)
-    return exchange
+    return _late.Ending(exchange)
 
 
 def _refuse_input(tool: Definition, sent: object) -> None:
@@ -332,7 +334,7 @@ async def _stream_async(
     tool: Definition, args: Args, kwargs: dict[str, Any]
 ) -> AsyncGenerator[Any, Any]:
     with _begin(tool, args, kwargs, blocking=False) as exchange:
-        producing = Producing(task_or_thread(), exchange)
+        producing = Producing(_runs.task_or_thread(), exchange)
         await producing.avoid_deadlock()
         while items := await exchange.look_up():
             _refuse_input(tool, (yield items[0]))
