@@ -32,7 +32,7 @@ def _extended(exchange: Exchange, value: Any) -> Any:
     if inspect.iscoroutine(value):
         continued = _continue(exchange, value)
         # It may be cancelled before it begins.
-        weakref.finalize(continued, _drop, exchange, value).atexit = False
+        weakref.finalize(continued, _drop, weakref.ref(exchange), value).atexit = False
         return continued
     # A bare future is no work, and may wait for a shared worker.
     bare = (Future, getattr(sys.modules.get("asyncio"), "Future", Future))
@@ -50,8 +50,8 @@ def _extended(exchange: Exchange, value: Any) -> Any:
     return value
 
 
-def _drop(run: Exchange, coroutine: Coroutine[Any, Any, Any]) -> None:
-    if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+def _drop(owner: "weakref.ref[Exchange]", coroutine: Coroutine[Any, Any, Any]) -> None:
+    if (run := owner()) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
         _end(run)
     coroutine.close()
 
