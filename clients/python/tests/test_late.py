@@ -31,14 +31,14 @@ def test_the_work_that_a_tool_returns_keeps_its_directory(finds_file):
     def returns(kind):
         if kind == "thread":
             return pool.submit(lambda: has_returned.wait() and finds_file())
-        return asyncio.create_task(look()) if kind == "task" else look()
+        return {"task": asyncio.create_task, "shield": asyncio.shield}[kind](look())
 
     @below
     async def returns_later():
         return look()
 
     async def main():
-        return [await returns("coroutine"), await returns("task"), await (await returns_later())]
+        return [await returns("shield"), await returns("task"), await (await returns_later())]
 
     assert asyncio.run(main()) == [True] * 3
     with ThreadPoolExecutor() as pool:
@@ -152,6 +152,6 @@ def test_a_task_keeps_its_directory_when_another_tool_passes_it_on(finds_file, o
     outer = define("outer", lambda: asyncio.wait_for(inner(), 30))
 
     async def main():
-        return await outer()
+        return await asyncio.create_task(outer())
 
     assert asyncio.run(main())

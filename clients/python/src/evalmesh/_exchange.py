@@ -49,10 +49,8 @@ class Exchange:
     is_closed = False
     # The claim of a stream that cannot go on during this call.
     holds_up: str | None = None
-    # Whether it stays open for that task; see `_late`.
-    has_returned_task = False
-    # Whether it stays closed, which one that has returned a coroutine does not.
-    is_over = False
+    # Whether it stays open for a task or coroutine, without a place of its own; see `_late`.
+    has_returned_work = False
     # The task or thread that has an item, while its generator waits.
     holder: object = None
     is_left = False
@@ -133,18 +131,18 @@ class Exchange:
             self.is_left |= bool(self._claim or self._is_lost)
             self.withdraw()
 
-    def _leave_streams(self) -> None:
+    def leave_streams(self) -> None:
         """The traceback of a failure keeps the streams open that its task or thread was reading."""
         for call in self.pending.calls.copy():
             if isinstance(call, Exchange) and _runs.is_present_or_done(call.holder):
                 call.leave()
-                call._leave_streams()
+                call.leave_streams()
 
     def end(self, has_failed: bool) -> None:
         self.withdraw()
         if has_failed:
-            self._leave_streams()
-        if not self.has_returned_task:
+            self.leave_streams()
+        if not self.has_returned_work:
             self.is_closed = True
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True
@@ -174,7 +172,7 @@ class Exchange:
 
     def lender(self) -> "Exchange | None":
         """The call that lends its place to those that are nested in this one."""
-        return (self._parent and self._parent.lender()) if self.has_returned_task else self
+        return (self._parent and self._parent.lender()) if self.has_returned_work else self
 
     def _hang_up(self) -> None:
         """Abandons the claim, if there is one."""
@@ -489,6 +487,10 @@ class Exchange:
     def accepted(self) -> str | None:
         """Its own `accept`, or else that of its caller."""
         return self.request.get("accept") or (self._parent.accepted() if self._parent else None)
+
+    def setting(self, name: str) -> object:
+        """The value of one of `_runs.PASSED_ON`."""
+        return self.accepted() if name == "accept" else self.request.get(name)
 
     def note_module(self, path: str) -> None:
         """The function runs the wasm module at this path."""

@@ -30,24 +30,36 @@ def extend(exchange: Exchange, answer: Answer[Any]) -> Answer[Any]:
 
 def _extended(exchange: Exchange, value: Any) -> Any:
     if inspect.iscoroutine(value):
+        _keep_open(exchange)
         continued = _continue(exchange, value)
         # It may be cancelled before it begins.
         weakref.finalize(continued, _drop, weakref.ref(exchange), value).atexit = False
         return continued
-    # A bare future is no work, and may wait for a shared worker.
-    bare = (Future, getattr(sys.modules.get("asyncio"), "Future", Future))
-    if isinstance(value, bare) and type(value) not in bare and not value.done():
-        exchange.has_returned_task, exchange.is_closed = True, False
-        for name in _runs.PASSED_ON:
-            owners = [it for it in exchange.stack() if name in it.tool.options]
-            if owners and (owner := owners[-1 if name == "tape" else 0]) is not exchange:
-                _borrowers.setdefault(owner, weakref.WeakSet()).add(exchange)
-                if owner.is_over:
-                    _end(owner)
+    if _is_task(value):
+        _keep_open(exchange)
         value.add_done_callback(lambda _: _end(exchange))
     else:
         _end(exchange)
     return value
+
+
+def _is_task(value: Any) -> bool:
+    """A bare future may wait for a shared worker. `shield` and `run_in_executor` chain theirs."""
+    bare = (Future, getattr(sys.modules.get("asyncio"), "Future", Future))
+    if not isinstance(value, bare) or value.done():
+        return False
+    return type(value) not in bare or bool(getattr(value, "_callbacks", None))
+
+
+def _keep_open(run: Exchange) -> None:
+    run.has_returned_work = True
+    for name in _runs.PASSED_ON:
+        value = run.setting(name)
+        owner = next((it for it in run.stack() if it.tool.options.get(name) == value), run)
+        if value and owner is not run:
+            _borrowers.setdefault(owner, weakref.WeakSet()).add(run)
+            if owner.is_closed:
+                _end(owner)
 
 
 def _drop(owner: "weakref.ref[Exchange]", coroutine: Coroutine[Any, Any, Any]) -> None:
@@ -58,7 +70,7 @@ def _drop(owner: "weakref.ref[Exchange]", coroutine: Coroutine[Any, Any, Any]) -
 
 def _end(run: Exchange) -> None:
     """Its options must not outlast it in a task, which may be a shared worker."""
-    run.is_closed = run.is_over = True
+    run.is_closed = True
     for inner in list(_borrowers.pop(run, ())):
         _end(inner)
 
@@ -82,15 +94,19 @@ async def _continue(exchange: Exchange, coroutine: Coroutine[Any, Any, Any]) -> 
     if awaiter := _runs.parent():
         # It does not learn of the calls that follow.
         awaiter.note_volatile()
-    async with _permit(exchange.tool.name, awaiter):
-        exchange.is_closed = False
-        try:
+    try:
+        async with _permit(exchange.tool.name, awaiter):
+            # From here on it is like the run of an async function.
+            exchange.has_returned_work = exchange.is_closed = False
+            for owner in exchange.stack():
+                if borrowers := _borrowers.get(owner):
+                    borrowers.discard(exchange)
             with exchange.running():
                 value = await coroutine
-        except BaseException:
-            _end(exchange)
-            raise
-        exchange.is_closed = True
+    except BaseException:
+        exchange.leave_streams()
+        _end(exchange)
+        raise
     return _extended(exchange, value)
 
 
@@ -113,7 +129,7 @@ def warn_if_late(call: Exchange) -> None:
         has_ended = process == call.process and not (parent and began <= parent.began)
         if not has_ended or (name != "tape" and name in call.tool.options):
             continue
-        if value != (call.accepted() if name == "accept" else call.request.get(name)):
+        if value != call.setting(name):
             warn_once(
                 f"`{call.tool.name}` does not get the `{name}` of `{tool}`, which has ended; let "
                 "that wait for the work that it starts"
