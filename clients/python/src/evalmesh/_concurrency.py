@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from typing import Any
 
-from . import _http, _runs, _timers
+from . import _http, _runs, _timers, _workers
 from ._errors import Error, warn_once
 from ._pending import Pending
 from ._wrapping import Methods, Wrapping
@@ -53,6 +53,7 @@ def check_nesting(tool: str, stack: list[Any]) -> None:
         )
     if (run := _runs.possible_caller()) and run not in stack:
         run.pending.doubt = f"a daemon thread that it has started calls `{tool}`; use `call.ask`"
+    _workers.check_nesting(tool, stack)
     remote_run = _current_remote_run()
     if remote_run and all(run.claim != remote_run[1] for run in stack):
         _leave_uncached(
@@ -96,7 +97,8 @@ def _start_thread(start: Any, thread: threading.Thread) -> None:
             starter = _runs.Starter(stack, _may_serve_all(thread) or not _runs.parent())
         work = thread.run
 
-        def run_nested() -> None:
+        # Sentry takes it for the function of a method, and passes the thread.
+        def run_nested(*_: object) -> None:
             # The thread and this function refer to each other.
             vars(thread).pop("run", None)
             _runs.starter.set(starter)

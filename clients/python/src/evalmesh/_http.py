@@ -212,7 +212,7 @@ class Connection:
         """Whether the node has closed the connection. Another thread may call this."""
         try:
             # Only this shows the end behind bytes that have not been read.
-            if has_hung_up := getattr(select, "POLLRDHUP", 0):
+            if hasattr(select, "poll") and (has_hung_up := getattr(select, "POLLRDHUP", 0)):
                 poll = select.poll()
                 poll.register(self._socket, has_hung_up)
                 return any(events & has_hung_up for _, events in poll.poll(0))

@@ -180,16 +180,23 @@ def within(run: Run | None) -> Iterator[None]:
 @contextlib.contextmanager
 def occupying(run: Run | None) -> Iterator[None]:
     """As `within`, for code that does not suspend, so that all calls of this thread are for it."""
-    outer, _thread.occupant = occupant(), run
+    worker = spawned_greenlet() or _thread
+    outer, worker.evalmesh_occupant = occupant(), run
     try:
         with within(run):
             yield
     finally:
-        _thread.occupant = outer
+        worker.evalmesh_occupant = outer
 
 
 def occupant() -> Any:
-    return getattr(_thread, "occupant", None)
+    return getattr(spawned_greenlet() or _thread, "evalmesh_occupant", None)
+
+
+def spawned_greenlet() -> Any:
+    """The present one, if it is gevent's, and so takes the place of a thread."""
+    getcurrent = getattr(sys.modules.get("greenlet"), "getcurrent", None)
+    return getcurrent() if getcurrent and hasattr(getcurrent(), "spawning_greenlet") else None
 
 
 def continue_in(run: Run, result: Any) -> Any:

@@ -1,5 +1,6 @@
 """Wraps methods of other modules, also of those that are imported later."""
 
+import contextlib
 import functools
 import sys
 from collections.abc import Callable
@@ -43,7 +44,9 @@ class Wrapping:
         for module, name in list(self._missing):
             if kind := getattr(sys.modules.get(module), name, None):
                 for method, around in self._missing.pop((module, name), {}).items():
-                    setattr(kind, method, wrap(getattr(kind, method), around))
+                    # gevent and eventlet put other classes in place, which may be immutable.
+                    with contextlib.suppress(TypeError, AttributeError):
+                        setattr(kind, method, wrap(getattr(kind, method), around))
 
 
 def wrap(method: Any, around: Any) -> Any:
