@@ -25,6 +25,7 @@ use tracing::Instrument;
 
 #[cfg(feature = "cli")]
 pub(crate) use self::entries::PLACEHOLDER_KEY;
+pub(super) use self::placed::Rejected;
 use super::call::command;
 use super::encoding::Encoded;
 use super::identity::{ASKS_AGAIN, Identity};

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::call::direct::Caller;
 use super::encoding::{self, Encoded};
-use super::lookup::Asked;
+use super::lookup::{Asked, Rejected};
 use super::question::{Answered, Question};
 use super::workspace::{Choice, Workspace};
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
@@ -46,6 +46,7 @@ enum Recorded {
     /// The first question has an answer, which leads to no usable reply.
     Outdated {
         suits_peer: bool,
+        rejected: Option<Box<Rejected>>,
     },
 }
 
@@ -210,19 +211,19 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // This lookup would wait for the end of a run whose items the caller could watch.
             return Ok(Recorded::Nothing);
         }
-        let question = match self.find(asked).await? {
+        let (rejected, question) = match self.find(asked).await? {
             (_, Ok(hit)) if self.is_usable(&hit, asked).await? => {
                 return Ok(Recorded::Usable(Box::new(hit.answered())));
             }
             (_, Ok(hit)) => match self.renewed_by_peer(&hit, asked).await? {
                 Some(renewed) => return Ok(Recorded::Usable(Box::new(renewed.answered()))),
-                None => hit.question,
+                None => (self.reject(&hit).await?, hit.question),
             },
             (last, Err(_)) if last.id == asked.first.id => return Ok(Recorded::Nothing),
             // The list of dependencies outlasts a retracted reply.
-            (last, Err(_)) => last,
+            (last, Err(_)) => (None, last),
         };
-        Ok(Recorded::Outdated { suits_peer: self.suits_peer(&question).await? })
+        Ok(Recorded::Outdated { suits_peer: self.suits_peer(&question).await?, rejected })
     }
 
     /// Whether a peer, which finds no files, may come to the same question.
@@ -272,16 +273,21 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // It would wait for a job that its callers may have taken.
             return Ok(Box::pin(self.place(Place::Here).shared_answer(asked)).await?);
         }
-        let (place, from) = match self.freeing_job(Box::pin(self.recorded(asked))).await? {
+        let (place, from, rejected) = match self.freeing_job(Box::pin(self.recorded(asked))).await?
+        {
             Recorded::Usable(answered) => return Ok(*answered),
             // The node would take it for a hit, and the tool would then run here, without a job.
-            Recorded::Outdated { suits_peer: true } => (self.place, AnswerFrom::ComputedOnly),
-            Recorded::Outdated { .. } if self.may_run_here().await? => {
-                (Place::Node(self.host.id().await?), AnswerFrom::ComputedOnly)
+            Recorded::Outdated { suits_peer: true, rejected } => {
+                (self.place, AnswerFrom::ComputedOnly, rejected)
             }
-            Recorded::Outdated { .. } | Recorded::Nothing => (self.place, AnswerFrom::Anywhere),
+            Recorded::Outdated { .. } if self.may_run_here().await? => {
+                (Place::Node(self.host.id().await?), AnswerFrom::ComputedOnly, None)
+            }
+            Recorded::Outdated { .. } | Recorded::Nothing => {
+                (self.place, AnswerFrom::Anywhere, None)
+            }
         };
-        self.freeing_job(Box::pin(self.place_miss(asked, place, from))).await
+        self.freeing_job(Box::pin(self.place_miss(asked, place, from, rejected))).await
     }
 
     async fn place_miss(
@@ -289,6 +295,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
         place: Place,
         from: AnswerFrom,
+        rejected: Option<Box<Rejected>>,
     ) -> Result<Answered, NoAnswer> {
         let (host, session) = (&self.host, random_name()?);
         let mut request = asked.first.request.clone().answer_from(from);
@@ -333,6 +340,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             },
             () = turn => None,
         };
+        if let Some((origin, rejected)) = fetched_from.zip(rejected)
+            && let Ok(Some((reply, _, question))) = Box::pin(self.successor(*rejected, asked)).await
+        {
+            return Ok((reply, origin, question));
+        }
         if let Some(origin) = fetched_from.filter(|_| self.class.is_reproducible())
             && let Ok(Some((reply, _, question))) = Box::pin(self.fetch_placed(asked)).await
         {

@@ -8,7 +8,15 @@ use crate::error::EvalError;
 use crate::memo::dependency::Dependency;
 use crate::request::Terms;
 use crate::tools::Tool;
-use crate::tools::question::Answered;
+use crate::tools::question::{Answered, Question};
+
+/// A reply with nested calls that a caller could not use. It becomes usable again if the peer
+/// renews an inner answer with the same value, but by then the peer has replaced it.
+pub(in crate::tools) struct Rejected {
+    question: Question,
+    /// The earliest date of its successor.
+    after: u64,
+}
 
 impl<A: Serialize, T, E> Tool<A, T, E> {
     /// Fetches the reply from any member. An ordinary lookup of a tool that costs nothing would
@@ -26,6 +34,34 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             return Ok(Some(hit.answered()));
         }
         Ok(self.renewed_by_peer(&hit, asked).await?.map(Hit::answered))
+    }
+
+    pub(in crate::tools) async fn reject(
+        &self,
+        hit: &Hit,
+    ) -> Result<Option<Box<Rejected>>, EvalError> {
+        if !hit.question.fingerprints.contains_key(&Dependency::nested()) {
+            return Ok(None);
+        }
+        let after = self.host.time_after(&hit.answer).await?;
+        Ok(after.map(|after| Box::new(Rejected { question: hit.question.clone(), after })))
+    }
+
+    /// The usable reply that has replaced it, although that may not be announced yet.
+    pub(in crate::tools) async fn successor(
+        &self,
+        Rejected { question, after }: Rejected,
+        asked: &Asked,
+    ) -> Result<Option<Answered>, EvalError> {
+        let not_before = Terms::earliest(asked.began, self.host.age_limit()).max(after);
+        let terms = Terms { is_paid: true, not_before, wants_date: true, ..Terms::default() };
+        let found = self.host.answer_on_terms(question.id, self.host.accepted(), terms).await?;
+        let Some(answer) = found.filter(|it| Dependency::decode_list(&it.reply).is_none()) else {
+            return Ok(None);
+        };
+        let is_usable = !self.is_of_retracted_run(&answer).await?
+            && self.judge_recent(&answer, asked).await? == Verdict::Usable;
+        Ok(is_usable.then(|| Hit { question, answer }.answered()))
     }
 
     /// The reply of an observation, which may still be under way.

@@ -1,5 +1,6 @@
 //! A placed call takes its callers, its `accept` and its `max_age` along, and shares its job.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use evalmesh::placement::Place;
@@ -319,5 +320,24 @@ fn a_run_that_has_ended_frees_its_job_while_it_follows_a_peer() {
         });
         assert!(map.join().await);
         assert_eq!(fleet.evaluations("model"), 24);
+    });
+}
+
+#[test]
+fn the_caller_gets_the_new_result_although_the_inner_answer_is_renewed_unchanged() {
+    fn quote(host: &Host) -> Step {
+        let (price, runs) = (model(host, 1).max_age(10 * SECOND), Arc::new(AtomicU64::new(1)));
+        let function = move |call: Call, prompt| {
+            let (price, run) = (price.clone(), runs.fetch_add(1, Ordering::Relaxed));
+            async move { Ok(call.ask(&price, &prompt).await?.value * run) }
+        };
+        host.tool("quote", 1, function).observed().key(&()).place(Place::Home)
+    }
+    with_home().seeds(4).run(async |fleet| {
+        offer(&fleet, 1, quote).await;
+        for (pause, run) in [(0, 1), (15, 2), (2, 2)] {
+            fleet.sleep(pause * SECOND).await;
+            assert_eq!(call(&fleet, 0, quote).await, run);
+        }
     });
 }
