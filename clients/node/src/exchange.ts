@@ -33,6 +33,7 @@ import { type Address, type Event, type Response, post, postTo } from "./node.js
 import { Pauses, now } from "./pauses.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
+import { Strays, forgetCause, noteOutcome, warnOfStray } from "./strays.js";
 import { DOUBT, Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
 import { decode, encodeResult } from "./values.js";
 import { type Run, current, spoilOtherCopies } from "./variants.js";
@@ -52,6 +53,7 @@ export class Exchange {
   answer?: Answer<unknown>;
   isClosed = false;
   readonly timing = new Timing();
+  readonly strays = new Strays();
   readonly pauses = new Pauses();
   readonly question: Question;
   readonly #tool: Definition;
@@ -116,6 +118,7 @@ export class Exchange {
     if (!outer) return;
     this.#inherited = inherited(tool.options, { ...outer.#tool.options, ...outer.#inherited });
     outer.#openChildren.add(this);
+    outer.strays.noteOwnCall(tool.name);
     this.setAwaited(true);
     outer.#dependOn(this);
   }
@@ -281,6 +284,7 @@ export class Exchange {
 
   /** Makes this call the parent of the tools that `work` calls. */
   running<T>(work: () => T): T {
+    forgetCause();
     return current.run(this, work);
   }
 
@@ -339,6 +343,7 @@ export class Exchange {
   async #answerWith(value: unknown): Promise<Answer<unknown>> {
     this.answer = { value, origin: "computed", id: null };
     this.#checkTiming();
+    this.#checkStrays();
     this.#ifRecorded(() => {
       this.question.checkArguments();
       this.question.checkCode();
@@ -540,8 +545,9 @@ export class Exchange {
 
   /** The caller of a stream waits only when it has asked for an item. */
   setAwaited(isAwaited: boolean): void {
-    if (isAwaited) this.#parent?.timing.beginCall(this);
-    else this.#parent?.timing.endWait(this);
+    if (isAwaited) return this.#parent?.timing.beginCall(this);
+    this.#parent?.timing.endWait(this);
+    noteOutcome(this.#tool.name, this.#parent, this.answer?.value);
   }
 
   /** Keeps a result from being cached that may have been made without a call or a read. */
@@ -554,6 +560,14 @@ export class Exchange {
     if (isForReplay) return this.#trackOwn(DOUBT);
     this.#isVolatile = true;
     void this.#read({ kind: "timeout" });
+  }
+
+  #checkStrays(): void {
+    const inner = this.strays.suspect(() => this.#tool.identity.namedTools());
+    if (inner === undefined || !this.#stopWatching) return;
+    warnOfStray(this.#tool.name, inner, this.isTaped);
+    if (this.isTaped) this.#trackOwn(DOUBT);
+    else this.#isVolatile = true;
   }
 
   get accept(): string | undefined {

@@ -83,6 +83,11 @@ export class Identity {
     return { text, root: hasRoot ? this.#home.root : undefined };
   }
 
+  /** The other tools that its code uses. */
+  namedTools(): string[] {
+    return this.#code(false).named.filter((it) => it !== this.#given.name);
+  }
+
   #code(isTaped: boolean): Code {
     const inspector = Inspector.shared();
     if (!inspector) return this.#ownText("this runtime has no inspector");
@@ -96,7 +101,7 @@ export class Identity {
 
   #ownText(reason: string): Code {
     const unfollowed = [`outer variables, perhaps (${reason})`];
-    return { digest: sourceHash(this.#function), unfollowed, hasRoot: false, size: 1 };
+    return { digest: sourceHash(this.#function), unfollowed, hasRoot: false, size: 1, named: [] };
   }
 }
 

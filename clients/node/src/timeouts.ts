@@ -12,6 +12,7 @@ import { inspect } from "node:util";
 import v8 from "node:v8";
 
 import { warnOnce } from "./errors.js";
+import { traceCauses } from "./strays.js";
 import { current, running } from "./variants.js";
 
 /** What timers have done to a run while it was waiting for a nested call or a read. */
@@ -126,7 +127,9 @@ export function watchTimers(timing: Timing): () => void {
     try {
       const stopSettled = v8.promiseHooks.onSettled(onSettled) as () => void;
       const hook = createHook({ init: onInit, before: beforeCallback }).enable();
+      const stopTracing = traceCauses();
       stopHook = () => {
+        stopTracing();
         stopSettled();
         hook.disable();
         newestResource = undefined;

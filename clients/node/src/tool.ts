@@ -55,7 +55,7 @@ function wrap(definition: Definition): object {
   const { followed } = identity;
   const origin = () => (followed ? "" : identity.present(true).text);
   const label = () => JSON.stringify([fields, keysOf(definition), sample, scope, origin()]);
-  tools.set(made, { label, followed });
+  tools.set(made, { name: definition.name, label, followed });
   return made;
 }
 

@@ -16,6 +16,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import type { Strays } from "./strays.js";
 import type { Timing } from "./timeouts.js";
 
 export const TOOL_PREFIX = "=tool ";
@@ -25,6 +26,7 @@ export interface Run {
   readonly isClosed: boolean;
   readonly isMemoised: boolean;
   readonly timing: Timing;
+  readonly strays: Strays;
   /** Its own `accept`, or else that of its caller. */
   readonly accept: string | undefined;
   /** Whether it is that run, or is nested in it. */

@@ -31,6 +31,8 @@ export interface Code {
   hasRoot: boolean;
   /** The number of functions and frozen objects. */
   size: number;
+  /** The tools that it reaches without going through another. */
+  named: string[];
 }
 
 /** How a value was reached. */
@@ -59,7 +61,7 @@ export interface Root {
  * What stands for each tool in the keys of others. The node follows a nested call, but a queue or a
  * shared promise may make the call elsewhere. So the code counts too, unless it has a version.
  */
-export const tools = new WeakMap<object, { label: () => string; followed?: Root }>();
+export const tools = new WeakMap<object, { name: string; label: () => string; followed?: Root }>();
 
 /** In a bundle, libraries look like the project's code. */
 const MAX_VALUES = 2000;
@@ -92,6 +94,7 @@ export class Walk {
   readonly #innerClasses: object[] = [];
   /** The functions of other tools. They come after all else, since they warn themselves. */
   readonly #otherTools: Root[] = [];
+  readonly #named: string[] = [];
   #isQuiet = false;
   /** What `#held` has returned. */
   readonly #searched = new Map<object, string>();
@@ -134,7 +137,8 @@ export class Walk {
     }
     const digest = hash.digest("hex").slice(0, 32);
     const { hasRoot } = this.#texts;
-    return { digest, unfollowed: [...this.#unfollowed], hasRoot, size: this.#numbers.size };
+    const { size } = this.#numbers;
+    return { digest, unfollowed: [...this.#unfollowed], hasRoot, size, named: this.#named };
   }
 
   #leaveOut(name: string): string {
@@ -257,6 +261,7 @@ export class Walk {
     const tool = tools.get(value);
     if (tool?.followed) this.#otherTools.push(tool.followed);
     if (tool) {
+      if (!this.#isQuiet) this.#named.push(tool.name);
       const added = Object.keys(value).filter((it) => !OF_TOOL.includes(it));
       if (added.length === 0) return tool.label();
       return tool.label() + this.#later(value, () => this.#properties(value, way.name, added));

@@ -123,3 +123,9 @@ def test_a_failed_tool_leaves_a_stream_to_the_task_that_still_reads_it():
 
     asyncio.run(main())
     assert letters.forget("live")
+
+
+@pytest.mark.parametrize("age", [float("nan"), "1h"])
+def test_an_age_that_is_no_number_is_refused_by_name(age):
+    with pytest.raises(TypeError, match="`max_age` is"):
+        letters.options(max_age=age)

@@ -1,10 +1,14 @@
 """Libraries that replace or start threads."""
 
 import _thread
+import asyncio
 import queue
+import sys
+import threading
+from pathlib import Path
 
 import pytest
-from support import python
+from support import output, python
 
 from evalmesh import CacheWarning, tool
 
@@ -54,3 +58,111 @@ def test_a_call_on_a_native_thread_keeps_the_running_tool_from_being_cached(monk
     with pytest.warns(CacheWarning, match="thread calls `inner`"):
         answer = outer.answer()
     assert answer.value and not answer.id
+
+
+GREEN = """
+{patch}
+import evalmesh, pathlib, warnings
+
+@evalmesh.tool
+def read(call, path):
+    return call.read_text(path)
+
+@evalmesh.tool(observed=True, version=1)
+def outer():
+    return {work}
+
+with warnings.catch_warnings(record=True) as warned:
+    for text in ("old", "newer"):
+        pathlib.Path("a").write_text(text)
+        print(outer())
+print(any("call.ask" in str(it.message) for it in warned))
+"""
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        "gevent.spawn(read, 'a').get()",
+        "eventlet.spawn(read, 'a').wait()",
+        "read('script.py') and eventlet.spawn(lambda: read('a')).wait()",
+    ],
+)
+def test_a_call_in_a_greenlet_leaves_no_stale_answer(work):
+    patch = "import eventlet; eventlet.monkey_patch()"
+    if "gevent" in work:
+        patch = "import gevent.monkey; gevent.monkey.patch_all()"
+    Path("script.py").write_text(GREEN.format(patch=patch, work=work))
+    assert output(sys.executable, "script.py").split() == ["old", "newer", "True"]
+
+
+@pytest.mark.parametrize("is_given", [False, True])
+def test_a_call_in_an_older_thread_counts_only_if_it_has_the_code_of_the_run(is_given, recwarn):
+    jobs, results = queue.Queue(), queue.Queue()
+
+    @tool(observed=True, version=1)
+    def inner():
+        pass
+
+    @tool(observed=True, version=1, key=None)
+    def outer(is_given):
+        jobs.put(is_given and (lambda: [inner()]))
+        results.get(timeout=60)
+
+    threading.Thread(target=lambda: results.put((jobs.get(timeout=60) or inner)())).start()
+    assert (outer.answer(is_given).id is None) == is_given
+    assert len(recwarn) == is_given
+
+
+REENTERED = """
+import asyncio, nest_asyncio
+nest_asyncio.apply()
+is_done = asyncio.Event()
+
+@evalmesh.tool(pure=True)
+def other():
+    pass
+
+@evalmesh.tool(observed=True, version=1)
+def blocks():
+    asyncio.run(is_done.wait())
+
+async def beside():
+    other(), is_done.set()
+
+async def main():
+    task = asyncio.ensure_future(beside())
+    print(bool(blocks.answer().id))
+
+asyncio.run(main())
+"""
+
+
+def test_the_other_tasks_of_a_loop_that_a_tool_enters_again_are_not_its_work():
+    assert python(REENTERED) == "True\n"
+
+
+def test_a_worker_that_an_earlier_run_has_started_may_call_for_a_later_one():
+    jobs, workers = asyncio.Queue(), []
+
+    @tool(observed=True, version=1)
+    async def inner(text):
+        pass
+
+    async def work():
+        await (await jobs.get())()
+        jobs.task_done()
+
+    @tool(observed=True, version=1, key=None)
+    async def outer(text):
+        if workers:
+            jobs.put_nowait(lambda: inner(text))
+            await jobs.join()
+        else:
+            workers.append(asyncio.create_task(work()))
+
+    async def main():
+        return [bool((await outer.answer(it)).id) for it in "ab"]
+
+    with pytest.warns(CacheWarning, match="may have called `inner`"):
+        assert asyncio.run(main()) == [True, False]

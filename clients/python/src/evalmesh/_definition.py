@@ -7,6 +7,7 @@ import decimal
 import enum
 import inspect
 import json
+import math
 import os
 import sys
 import typing
@@ -170,6 +171,9 @@ class Definition:
             raise TypeError(f"unknown option {', '.join(sorted(unknown))}")
         if options.get("policy", "normal") not in typing.get_args(Policy):
             raise ValueError(f"the policy must be one of {', '.join(typing.get_args(Policy))}")
+        age = options.get("max_age")
+        if age is not None and not (isinstance(age, int | float) and not math.isnan(age)):
+            raise TypeError(f"`max_age` is {age!r}; give it a number of seconds")
         other = copy.copy(self)
         other.options = {**self.options, **options}
         if options.get("max_age") == float("inf"):

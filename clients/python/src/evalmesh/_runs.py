@@ -154,6 +154,11 @@ def possible_caller() -> Any:
     return run if run and not run.is_closed else None
 
 
+def has_started_any() -> bool:
+    """If not, no function is running. It is quick, since each hit asks it."""
+    return bool(_started)
+
+
 def possibly_running() -> list[Run]:
     """As `running`, but a thread that is in no call may work for any of them."""
     if current.get() or threading.current_thread() is threading.main_thread():
@@ -181,7 +186,8 @@ def within(run: Run | None) -> Iterator[None]:
 def occupying(run: Run | None) -> Iterator[None]:
     """As `within`, for code that does not suspend, so that all calls of this thread are for it."""
     worker = spawned_greenlet() or _thread
-    outer, worker.evalmesh_occupant = occupant(), run
+    outer = getattr(worker, "evalmesh_occupant", (None, None))
+    worker.evalmesh_occupant = run, _running_loop()
     try:
         with within(run):
             yield
@@ -190,7 +196,15 @@ def occupying(run: Run | None) -> Iterator[None]:
 
 
 def occupant() -> Any:
-    return getattr(spawned_greenlet() or _thread, "evalmesh_occupant", None)
+    run, loop = getattr(spawned_greenlet() or _thread, "evalmesh_occupant", (None, None))
+    # With `nest_asyncio`, a function may run the loop that has called it, with all other tasks.
+    return None if loop and loop is _running_loop() else run
+
+
+def _running_loop() -> object:
+    with contextlib.suppress(KeyError, AttributeError, RuntimeError):
+        return sys.modules["asyncio"].get_running_loop()
+    return None
 
 
 def spawned_greenlet() -> Any:

@@ -9,7 +9,7 @@ import types
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
-from . import _concurrency, _late, _runs
+from . import _concurrency, _late, _runs, _strays
 from ._bindings import TOOL
 from ._call import Call
 from ._definition import NO_KEY, Answer, Definition, Options
@@ -168,6 +168,7 @@ def _counted_at_once(
         return plain
 
     def start(*args: Any, **kwargs: Any) -> Any:
+        _strays.note_call(tool.name)
         started = make(tool, _concurrency.announce_call())(*args, **kwargs)
         started.__name__, started.__qualname__ = tool.inner.__name__, tool.inner.__qualname__
         return started
@@ -277,6 +278,7 @@ def _begin(
 ) -> contextlib.AbstractContextManager[Exchange]:
     exchange = Exchange(tool, args, kwargs, blocking)
     _concurrency.check_nesting(tool.name, exchange.stack())
+    _strays.note_call(tool.name)
     _late.warn_if_late(exchange)
     exchange.holds_up = held_up_by(exchange)
     return _late.Ending(exchange)

@@ -1,0 +1,181 @@
+/**
+ * Notices that a run gets the result of a call that is not nested in it.
+ *
+ * A queue may run a job in the promise chain of another caller. The run then lacks the inputs and
+ * the age of the job's calls. Whatever the library, the end of such a call leads to settling a
+ * promise of the run. So each promise remembers the last call that has led to it, as its *cause*.
+ *
+ * A semaphore wakes a run in the same way. But it hands over no data, or the run goes on to make
+ * the same call itself.
+ */
+
+import { createHook, executionAsyncResource } from "node:async_hooks";
+import { inspect } from "node:util";
+import v8 from "node:v8";
+
+import { warnOnce } from "./errors.js";
+import { type Run, running } from "./variants.js";
+
+/** A call has given its caller a result, an item or an error. */
+interface Cause {
+  tool: string;
+  caller?: Run;
+  /** Whether its result is one of `TOKENS`. */
+  isToken: boolean;
+  /** Later ones have higher numbers. */
+  number: number;
+}
+
+/** What is known of a promise or a deferred callback. */
+interface Trace {
+  /** The run that has made it. */
+  owner?: Run;
+  /** The number of the last cause before that. */
+  made: number;
+  cause?: Cause;
+  /** The promise that it reacts to, until it has done so. */
+  awaited?: object;
+}
+
+/** The calls of others that have woken one run. */
+export class Strays {
+  readonly #withData = new Set<Cause>();
+  /** The tools of the other ones, since the run's last call. A job may fill a list, for example. */
+  readonly #withoutData = new Set<string>();
+  readonly #called = new Set<string>();
+
+  noteWake(cause: Cause, hasData: boolean): void {
+    if (hasData) this.#withData.add(cause);
+    else if (!this.#called.has(cause.tool)) this.#withoutData.add(cause.tool);
+  }
+
+  noteOwnCall(tool: string): void {
+    this.#called.add(tool);
+    this.#withoutData.clear();
+    if (present?.tool === tool) this.#withData.delete(present);
+  }
+
+  /** A tool whose result the run may have used. `named` gives the tools that its code names. */
+  suspect(named: () => string[]): string | undefined {
+    const [first] = this.#withData;
+    if (first || this.#withoutData.size === 0) return first?.tool;
+    return named().find((it) => this.#withoutData.has(it));
+  }
+}
+
+/** Timers and sockets pass no cause on, since they serve whoever comes later. */
+const DEFERRED = new Set(["Immediate", "TickObject", "Microtask"]);
+/** A promise of what most semaphores hand over: nothing, or a function that releases them. */
+const PERMIT = /^[^{]*\{\s*(undefined|(\[\s*\d+,\s*)?\[(Async)?Function)/;
+/** Others hand over one of these. */
+const TOKENS: unknown[] = [null, true, "1"];
+const OF_TOKEN = /^[^{]*\{\s*(null|true|'1')/;
+const BRIEFLY = {
+  depth: 1,
+  colors: false,
+  customInspect: false,
+  maxArrayLength: 2,
+  maxStringLength: 2,
+};
+
+/** As a base class, this lets a class add its private fields to any object. */
+const Existing = function (object: object) {
+  return object;
+} as unknown as new (object: object) => object;
+
+/** With a `WeakMap`, each `await` would take three times as long. */
+class Traced extends Existing {
+  readonly #trace: Trace;
+
+  constructor(resource: object, trace: Trace) {
+    super(resource);
+    this.#trace = trace;
+  }
+
+  static of(resource: object): Trace | undefined {
+    return #trace in resource ? resource.#trace : undefined;
+  }
+}
+
+/** The cause of the code that is running. */
+let present: Cause | undefined;
+let count = 0;
+let isTracing = false;
+
+/** Follows causes until the result is called. */
+export function traceCauses(): () => void {
+  const stop = v8.promiseHooks.createHook({ init: onMade, settled: onSettled }) as () => void;
+  const hook = createHook({
+    init: (_id, type, _trigger, resource) => DEFERRED.has(type) && onMade(resource),
+    before: beforeCallback,
+    after: () => (present = undefined),
+  }).enable();
+  isTracing = true;
+  return () => {
+    stop();
+    hook.disable();
+    isTracing = false;
+    present = undefined;
+  };
+}
+
+/** The present code is about to give the outcome of a call to its caller. */
+export function noteOutcome(tool: string, caller: Run | undefined, result: unknown): void {
+  if (isTracing) present = { tool, caller, isToken: TOKENS.includes(result), number: ++count };
+}
+
+/** A tool's function gets only its arguments from the code that starts or resumes it. */
+export function forgetCause(): void {
+  present = undefined;
+}
+
+export function warnOfStray(tool: string, inner: string, isForReplay: boolean): void {
+  const fate = isForReplay ? "kept only for replays" : "not cached";
+  warnOnce(
+    `this result of \`${tool}\` is ${fate}, because it may use a call of \`${inner}\` in ` +
+      "another promise chain; wrap a queue's jobs in `AsyncResource.bind`, and share no promises",
+  );
+}
+
+function onMade(resource: object, awaited?: object): void {
+  if (Traced.of(resource)) return;
+  new Traced(resource, { owner: running(), made: count, cause: present, awaited });
+}
+
+function onSettled(promise: object): void {
+  const trace = Traced.of(promise);
+  if (trace) trace.cause = present;
+}
+
+function beforeCallback(): void {
+  const own = Traced.of(executionAsyncResource());
+  const awaited = own?.awaited;
+  present = own?.cause;
+  if (!awaited) return;
+  own.awaited = undefined;
+  const { cause, owner, made = count } = Traced.of(awaited) ?? {};
+  if (!cause) return;
+
+  const hasWoken = made < cause.number && isStray(cause, owner);
+  const isNewer = cause.number > (present?.number ?? 0);
+  if (hasWoken || (isNewer && isStray(cause, own.owner))) {
+    const hasData = !isPermit(awaited, cause);
+    if (hasWoken) owner?.strays.noteWake(cause, hasData);
+    if (!hasData) return;
+  }
+  if (isNewer) present = own.cause = cause;
+}
+
+function isStray({ caller }: Cause, run: Run | undefined): boolean {
+  return run !== undefined && run.isMemoised && !run.isClosed && !caller?.isWithin(run);
+}
+
+function isPermit(promise: object, { isToken }: Cause): boolean {
+  try {
+    const text = inspect(promise, BRIEFLY);
+    return PERMIT.test(text) || (!isToken && OF_TOKEN.test(text));
+  } catch {
+    // An exception in a hook would end the process.
+    return false;
+  }
+}
