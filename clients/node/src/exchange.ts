@@ -276,7 +276,8 @@ export class Exchange {
     const result = this.running(() => {
       const returned = this.#tool.function.call(undefined, call, ...this.#args);
       // A lazy promise, such as a query builder, does its work where it is first awaited.
-      return this.#tool.isStream ? returned : Promise.resolve(returned);
+      // And a shared one must settle a promise of this run; see `Strays`.
+      return this.#tool.isStream ? returned : new Promise((resolve) => resolve(returned));
     });
     this.#ifRecorded(() => this.question.acceptArguments());
     return result;

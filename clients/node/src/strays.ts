@@ -70,6 +70,8 @@ const PERMIT = /^[^{]*\{\s*(undefined|(\[\s*\d+,\s*)?\[(Async)?Function)/;
 /** Others hand over one of these. */
 const TOKENS: unknown[] = [null, true, "1"];
 const OF_TOKEN = /^[^{]*\{\s*(null|true|'1')/;
+/** A pool hands over an instance of a class that results do not have, such as a connection. */
+const RESOURCE = /^[^{]*\{\s*(<ref \*\d+> )?[A-Z]\w* \{/;
 const BRIEFLY = {
   depth: 1,
   colors: false,
@@ -99,6 +101,8 @@ class Traced extends Existing {
 
 /** The cause of the code that is running. */
 let present: Cause | undefined;
+/** The last one, until all promises have reacted to it. */
+let recent: Cause | undefined;
 let count = 0;
 let isTracing = false;
 
@@ -121,7 +125,10 @@ export function traceCauses(): () => void {
 
 /** The present code is about to give the outcome of a call to its caller. */
 export function noteOutcome(tool: string, caller: Run | undefined, result: unknown): void {
-  if (isTracing) present = { tool, caller, isToken: TOKENS.includes(result), number: ++count };
+  if (!isTracing) return;
+  // A tick that a microtask adds comes after all microtasks.
+  if (!recent) queueMicrotask(() => process.nextTick(() => (recent = undefined)));
+  present = recent = { tool, caller, isToken: TOKENS.includes(result), number: ++count };
 }
 
 /** A tool's function gets only its arguments from the code that starts or resumes it. */
@@ -139,12 +146,17 @@ export function warnOfStray(tool: string, inner: string, isForReplay: boolean): 
 
 function onMade(resource: object, awaited?: object): void {
   if (Traced.of(resource)) return;
-  new Traced(resource, { owner: running(), made: count, cause: present, awaited });
+  const owner = running();
+  // If the run goes on to wait for something else, the call has only given it its turn.
+  const cause = present && awaited && isStray(present, owner) ? undefined : present;
+  new Traced(resource, { owner, made: count, cause, awaited });
 }
 
 function onSettled(promise: object): void {
   const trace = Traced.of(promise);
   if (trace) trace.cause = present;
+  // It is older than the hooks, as that of a call which has begun before any run.
+  else if (recent) new Traced(promise, { made: 0, cause: recent });
 }
 
 function beforeCallback(): void {
@@ -154,6 +166,8 @@ function beforeCallback(): void {
   if (!awaited) return;
   own.awaited = undefined;
   const { cause, owner, made = count } = Traced.of(awaited) ?? {};
+  // A queue has waited for a job that is bound to its run, and passes on only that result.
+  if (present && owner !== own.owner && isStray(present, owner)) present = undefined;
   if (!cause) return;
 
   const hasWoken = made < cause.number && isStray(cause, owner);
@@ -173,7 +187,7 @@ function isStray({ caller }: Cause, run: Run | undefined): boolean {
 function isPermit(promise: object, { isToken }: Cause): boolean {
   try {
     const text = inspect(promise, BRIEFLY);
-    return PERMIT.test(text) || (!isToken && OF_TOKEN.test(text));
+    return PERMIT.test(text) || RESOURCE.test(text) || (!isToken && OF_TOKEN.test(text));
   } catch {
     // An exception in a hook would end the process.
     return false;

@@ -1,6 +1,7 @@
 import { deepEqual, equal, match } from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { writeFileSync } from "node:fs";
+import { realpath } from "node:fs/promises";
 import { test } from "node:test";
 
 import { Mutex } from "async-mutex";
@@ -61,6 +62,16 @@ test("a result that looks like the token of a semaphore is data", async () => {
   match((await warnings()).join(), /may use a call of `score`/);
 });
 
+test("a run that returns the promise of an earlier call is not cached", async () => {
+  let end: (text: string) => void;
+  const text = new Promise<string>((resolve) => (end = resolve));
+  const options = { observed: true, version: 1, key: null };
+  const shared = tool("prefetch", () => text, options)();
+  const outer = tool("of prefetch", () => (end("a"), shared), options);
+  equal((await outer.answer()).id, null);
+  match((await warnings()).join(), /may use a call of `prefetch`/);
+});
+
 const mutex = new Mutex();
 let last = Promise.resolve("");
 const keeping: Record<string, Queue> = {
@@ -74,6 +85,7 @@ for (const [name, add] of Object.entries(keeping)) {
   test(`a run that only waits for its turn is cached: ${name}`, async () => {
     const again = await batch(name, async (path) => {
       const text = path === "c" ? "none" : await add(() => read(path));
+      await add(() => realpath("."));
       return add(() => shout(String(text)));
     });
     writeFileSync("b", "newer");

@@ -142,21 +142,25 @@ def test_the_other_tasks_of_a_loop_that_a_tool_enters_again_are_not_its_work():
     assert python(REENTERED) == "True\n"
 
 
-def test_a_worker_that_an_earlier_run_has_started_may_call_for_a_later_one():
+@pytest.mark.parametrize("is_direct", [False, True])
+def test_a_worker_that_an_earlier_run_has_started_may_call_for_a_later_one(is_direct):
     jobs, workers = asyncio.Queue(), []
 
     @tool(observed=True, version=1)
     async def inner(text):
         pass
 
+    async def helper(text):
+        await inner(text)
+
     async def work():
         await (await jobs.get())()
         jobs.task_done()
 
-    @tool(observed=True, version=1, key=None)
+    @tool(observed=True, version=1, key=is_direct)
     async def outer(text):
         if workers:
-            jobs.put_nowait(lambda: inner(text))
+            jobs.put_nowait(lambda: inner(text) if is_direct else helper(text))
             await jobs.join()
         else:
             workers.append(asyncio.create_task(work()))

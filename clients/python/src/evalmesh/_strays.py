@@ -1,8 +1,8 @@
 """Calls that are nested in no run, but that some worker may have made for one.
 
 Any library can run a function without the context of the tool that has handed it over. The stack of
-such a call has that tool's code, or none of the project. That of an independent call begins in
-other code, such as a script or the handler of a request.
+such a call has that tool's code, and that of a worker, which runs whatever it gets. An independent
+caller, such as a script or the handler of a request, names what it calls.
 """
 
 import contextlib
@@ -22,6 +22,7 @@ from ._project import Home
 from ._walk import Walk, Way
 
 _MAX_SITES = 1000
+_COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>")
 # These give a task the context of whoever has submitted it.
 _FOLLOWED = {"concurrent.futures.thread", "multiprocessing.pool", "anyio._backends._asyncio"}
 
@@ -39,8 +40,15 @@ class _Site(NamedTuple):
 class _Reach(NamedTuple):
     """What the code of a tool uses, without going through other tools."""
 
-    tools: set[str]
+    tools: dict[str, str]
+    """The names of their functions, by their own."""
     code: set[types.CodeType]
+
+    def has_job(self) -> bool:
+        """Whether it makes a function that may lead to a call."""
+        names = {*self.tools.values(), *(it.co_name for it in self.code)}
+        made = (it for code in self.code for it in _defined_in(code))
+        return any(_names(it) & names for it in made if it.co_name not in _COMPREHENSIONS)
 
 
 # What `next_number` gave at the last call from each, in that order.
@@ -59,14 +67,16 @@ def note_call(tool: str) -> None:
     target = thread.get("_target") or thread.get("function")
     if hasattr(getattr(target, "func", target), TOOL):
         return
+    coroutine = present.get_coro() if task and (present := task()) else None
     late_work = None
-    if _runs.current.get() and task and (present := task()):
-        late_work = getattr(present.get_coro(), "cr_code", None)
+    if _runs.current.get():
+        late_work = getattr(coroutine, "cr_code", None)
     elif _runs.starter.get():
         late_work = getattr(target, "__code__", None)
-    stack = frozenset(_stack())
+    stack = frozenset(_stack(getattr(coroutine, "cr_frame", None)))
     is_in_pool = any(module in _FOLLOWED for module, _ in stack)
-    if is_in_pool and _runs.current.get():
+    # The first is late work too. The second was noted where its coroutine was made.
+    if (is_in_pool and _runs.current.get()) or (task and not stack):
         return
     site = _Site(tool, stack, bool(task) or is_in_pool, late_work)
     with _runs.lock:
@@ -76,12 +86,12 @@ def note_call(tool: str) -> None:
             del _sites[next(iter(_sites))]
 
 
-def _stack() -> Iterator[tuple[str, types.CodeType]]:
+def _stack(outermost: types.FrameType | None) -> Iterator[tuple[str, types.CodeType]]:
     frame: types.FrameType | None = sys._getframe()
     while frame:
         if frame.f_globals.get("__package__") != __package__:
             yield str(frame.f_globals.get("__name__")), frame.f_code
-        frame = frame.f_back
+        frame = None if frame is outermost else frame.f_back
 
 
 def suspect(tool: Definition, since: int, called: Collection[str]) -> str | None:
@@ -100,11 +110,21 @@ def _has_closure_of(tool: Definition, site: _Site) -> bool:
 
 
 def _may_be_for(tool: Definition, site: _Site) -> bool:
-    if site.is_in_task or site.late_work or site.tool == tool.name:
+    if site.tool == tool.name or site.late_work in {*_defined_in(tool.inner.__code__)}:
         return False
     reach, home = _reach(tool), tool.identity.home
-    own = {code for module, code in site.stack if home.has_file(module, _file(code))}
-    return site.tool in reach.tools and own <= reach.code
+    if site.tool not in reach.tools:
+        return False
+    of_project = {code for module, code in site.stack if home.has_file(module, _file(code))}
+    others = of_project - reach.code
+    if not (others or site.is_in_task or site.late_work):
+        return True
+    callees = {reach.tools[site.tool], *(it.co_name for it in of_project & reach.code)}
+    return reach.has_job() and not any(_names(it) & callees for it in others)
+
+
+def _names(code: types.CodeType) -> set[str]:
+    return {*code.co_names, *code.co_freevars, *code.co_cellvars}
 
 
 def _file(code: types.CodeType) -> str | None:
@@ -131,11 +151,11 @@ def _reach(tool: Definition) -> _Reach:
 class _ReachWalk(Walk):
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self.reach = _Reach(set(), set())
+        self.reach = _Reach({}, set())
 
     def _function(self, function: types.FunctionType, way: Way) -> str:
         if TOOL in vars(function) and function.__globals__.get("__package__") == __package__:
-            self.reach.tools.add(vars(function)[TOOL].name)
+            self.reach.tools[vars(function)[TOOL].name] = function.__name__
             return "tool"
         self.reach.code.update((function.__code__, *_defined_in(function.__code__)))
         return super()._function(function, way)
