@@ -12,8 +12,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
 
 use super::{
-    MIN_SECRET_LEN, Redaction, SECRET_NAMES, SECRET_PREFIXES, is_word, normalized, occurrences,
-    runs, url_credentials,
+    MIN_SECRET_LEN, Redaction, SECRET_NAMES, SECRET_PREFIXES, is_cookie, is_word, normalized,
+    occurrences, runs, url_credentials,
 };
 
 /// The secrets of other programs that this process has been told, the newest first.
@@ -101,12 +101,17 @@ impl Redaction {
     fn find_in<'a>(&self, field: &str, json: &'a Json, found: &mut Vec<Cow<'a, str>>) {
         // A list of words, such as `["password", "username"]`, has no digits.
         if let Some((name, value)) = Self::as_header(json)
-            && Self::is_credential(&name)
+            && (Self::is_credential(&name) || is_cookie(&name))
             && Self::text_of(value).is_some_and(|text| has_digit(&text))
         {
             self.find_in(&name, value, found);
         }
-        if Self::is_credential(field) && json.is_object() {
+        if is_cookie(field)
+            && let Some(cookies) = Self::text_of(json)
+        {
+            found.extend(session_cookies(&cookies).map(|it| Cow::Owned(it.to_owned())));
+        }
+        if Self::is_credential(field) && !json.is_string() {
             let text = Self::text_of(json).filter(|text| is_distinctive(field, text));
             found.extend(text.map(Cow::Owned));
         }
@@ -166,8 +171,19 @@ impl Redaction {
 fn bytes_of(json: &Json) -> Option<Cow<'_, [u8]>> {
     match json {
         Json::String(text) => Some(text.as_bytes().into()),
+        // serde gives a short `Vec<u8>` this form.
+        Json::Array(items) if !items.is_empty() => {
+            items.iter().map(|item| u8::try_from(item.as_u64()?).ok()).collect()
+        }
         other => Some(STANDARD.decode(other.get("$bytes")?.as_str()?).ok()?.into()),
     }
+}
+
+/// Those that may open a session, with their names. A value alone may be a date or a public id.
+fn session_cookies(header: &str) -> impl Iterator<Item = &str> {
+    let may_be_secret = |value: &str| value.len() >= MIN_SECRET_LEN && has_digit(value);
+    let cookies = header.split(';').map(str::trim);
+    cookies.filter(move |it| it.split_once('=').is_some_and(|(_, value)| may_be_secret(value)))
 }
 
 fn has_digit(text: &str) -> bool {

@@ -55,6 +55,12 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
         Json::String(_) if field == "$bytes" => "<bytes>".into(),
         Json::String(_) if host.redaction_rules().is_secret_field(field) => "<secret>".into(),
         Json::String(text) => host.redact(&text).into(),
+        Json::Array(_)
+            if Redaction::text_of(&json).is_some_and(|it| !it.contains(char::is_control))
+                && host.redaction_rules().is_secret_field(field) =>
+        {
+            "<secret>".into()
+        }
         Json::Array(items) => {
             let item = |(at, item)| {
                 let field = header.as_deref().filter(|_| at == 1).unwrap_or(field);
@@ -255,5 +261,25 @@ impl Entry {
             recorded_by: Vec::new(),
             recorded_in: None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::node::Node;
+
+    #[tokio::test]
+    async fn cookies_and_headers_in_lists_of_bytes_stay_off_a_tape() {
+        let host = Host::from(Node::builder().start().unwrap());
+        let headers = json!([["x-api-key", b"swordfish1"], ["Cookie", "lang=en; id=marlin123"]]);
+        let shown = redacted(&host, "", headers.clone(), MAX_SHOWN_DEPTH);
+        assert_eq!(shown, json!([["x-api-key", "<secret>"], ["Cookie", "<secret>"]]));
+        let leaks = |result: Json| leak(&host, &headers, &[], &result.to_string().into()).is_some();
+        assert!(leaks(json!(b"sent swordfish1")));
+        assert!(leaks(json!("sent id=marlin123")));
+        assert!(!leaks(json!("sent lang=en")));
     }
 }
