@@ -17,7 +17,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use crate::error::EvalError;
@@ -53,6 +53,10 @@ impl Statics {
         Arc::clone(value).downcast().expect("it is stored under its type")
     }
 }
+
+/// What a real client derives from the key in its node's directory.
+#[derive(Default)]
+pub(crate) struct MachineSecret(pub(crate) OnceLock<Digest>);
 
 /// A function that is told the wall clock, in microseconds since 1970.
 pub(crate) type ClockWatcher = dyn Fn(u64) + Send + Sync;

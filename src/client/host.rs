@@ -40,7 +40,7 @@ use crate::node::{
 };
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Name, Request, Terms};
-use crate::simulated::{self, Statics};
+use crate::simulated::{self, MachineSecret, Statics};
 
 /// Limit on polls, ten seconds in total, for the data directory's lock or for a record to be
 /// written.
@@ -339,7 +339,9 @@ impl Host {
         let secret = match (self.connection().local(), &self.inner.directory) {
             (Some(node), _) => Ok(node.machine_secret()),
             (None, Some(directory)) => crate::node::machine_secret_in(directory),
-            (None, None) => Err(std::io::ErrorKind::NotFound.into()),
+            (None, None) => simulated::current()
+                .and_then(|process| process.statics().get::<MachineSecret>().0.get().copied())
+                .ok_or_else(|| std::io::ErrorKind::NotFound.into()),
         };
         secret.map_err(|error| EvalError::Failed(format!("cannot read the node's key: {error}")))
     }

@@ -28,7 +28,7 @@ use crate::sim::clock::Clock;
 use crate::sim::disk::Disk;
 use crate::sim::rng::{Purpose, Rng};
 use crate::sim::scenario::Scenario;
-use crate::simulated::Statics;
+use crate::simulated::{MachineSecret, Statics};
 use crate::tools::StandIns;
 
 pub(super) struct Machine<'a> {
@@ -100,6 +100,9 @@ impl<'a> Machine<'a> {
     pub(super) fn process<'b>(&mut self, node: Option<NodeIndex>) -> Process<'b> {
         let statics = Statics::default();
         statics.get::<StandIns>().0.get_or_init(|| self.settings.stand_ins.clone());
+        if let Some(running) = &self.running {
+            statics.get::<MachineSecret>().0.get_or_init(|| running.node.node().machine_secret());
+        }
         Process::new(Context {
             trace: Arc::clone(&self.trace),
             node,

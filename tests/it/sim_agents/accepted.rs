@@ -154,3 +154,13 @@ fn waiting_for_a_payer_with_other_trust_neither_pays_nor_fails_a_lookup() {
         assert_eq!(fleet.evaluations("model"), 250);
     });
 }
+
+#[test]
+fn the_clients_of_daemons_keep_their_own_outer_answers() {
+    sim::fleet(2).daemons().seeds(2).run(async |fleet| {
+        let wary = |node: &Host, index| around(node, inner(node, index).accept(own()));
+        for index in [0, 1, 0] {
+            assert_eq!(call(&fleet, index, wary).await, index);
+        }
+    });
+}
