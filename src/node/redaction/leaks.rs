@@ -181,9 +181,13 @@ fn bytes_of(json: &Json) -> Option<Cow<'_, [u8]>> {
 
 /// Those that may open a session, with their names. A value alone may be a date or a public id.
 fn session_cookies(header: &str) -> impl Iterator<Item = &str> {
-    let may_be_secret = |value: &str| value.len() >= MIN_SECRET_LEN && has_digit(value);
-    let cookies = header.split(';').map(str::trim);
-    cookies.filter(move |it| it.split_once('=').is_some_and(|(_, value)| may_be_secret(value)))
+    const ATTRIBUTES: [&str; 4] = ["DOMAIN", "EXPIRES", "MAX_AGE", "PATH"];
+    header.split(';').map(str::trim).filter(|cookie| {
+        let (name, value) = cookie.split_once('=').unwrap_or_default();
+        value.len() >= MIN_SECRET_LEN
+            && has_digit(value)
+            && !ATTRIBUTES.contains(&&*normalized(name))
+    })
 }
 
 fn has_digit(text: &str) -> bool {
@@ -230,7 +234,9 @@ impl Joined {
     fn push_at(&mut self, path: &mut String, json: &Json) {
         const TUPLE_LEN: std::ops::RangeInclusive<usize> = 2..=8;
         if let Some(bytes) = bytes_of(json) {
-            return self.0.entry(path.clone()).or_default().extend_from_slice(&bytes);
+            // Numbers between the pieces of a text must not break it up.
+            let path = if json.is_array() { format!("{path}[]") } else { path.clone() };
+            return self.0.entry(path).or_default().extend_from_slice(&bytes);
         }
         match json {
             Json::Array(items) => {

@@ -274,12 +274,14 @@ mod tests {
     #[tokio::test]
     async fn cookies_and_headers_in_lists_of_bytes_stay_off_a_tape() {
         let host = Host::from(Node::builder().start().unwrap());
-        let headers = json!([["x-api-key", b"swordfish1"], ["Cookie", "lang=en; id=marlin123"]]);
+        let cookies = "lang=en; id=marlin123; Max-Age=31536000";
+        let headers = json!([["x-api-key", b"swordfish1"], ["Cookie", cookies]]);
         let shown = redacted(&host, "", headers.clone(), MAX_SHOWN_DEPTH);
         assert_eq!(shown, json!([["x-api-key", "<secret>"], ["Cookie", "<secret>"]]));
         let leaks = |result: Json| leak(&host, &headers, &[], &result.to_string().into()).is_some();
         assert!(leaks(json!(b"sent swordfish1")));
         assert!(leaks(json!("sent id=marlin123")));
-        assert!(!leaks(json!("sent lang=en")));
+        assert!(leaks(json!(["sword", [1], "fish1"])));
+        assert!(!leaks(json!("sent lang=en; Max-Age=31536000")));
     }
 }
