@@ -169,6 +169,7 @@ export class Exchange {
     this.withdraw();
     if (!this.isClosed) this.#stopWatching?.();
     this.isClosed = true;
+    this.strays.clear();
     this.pauses.stop();
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);

@@ -35,31 +35,44 @@ interface Trace {
   cause?: Cause;
   /** The promise that it reacts to, until it has done so. */
   awaited?: object;
+  /** Whether `then` has made it. A chain that serves as a lock passes results through those. */
+  isDerived?: boolean;
+  handed?: Handed;
 }
+
+/** What a promise hands over. A token may be that of a semaphore or pool, or a job's result. */
+type Handed = "nothing" | "token" | "data";
 
 /** The calls of others that have woken one run. */
 export class Strays {
   readonly #withData = new Set<Cause>();
-  /** The tools of the other ones, since the run's last call. A job may fill a list, for example. */
-  readonly #withoutData = new Set<string>();
+  /** The names of their tools. With nothing, a job may still have filled a list. */
+  readonly #with = { token: new Set<string>(), nothing: new Set<string>() };
   readonly #called = new Set<string>();
 
-  noteWake(cause: Cause, hasData: boolean): void {
-    if (hasData) this.#withData.add(cause);
-    else if (!this.#called.has(cause.tool)) this.#withoutData.add(cause.tool);
+  noteWake(cause: Cause, handed: Handed): void {
+    if (handed === "data") this.#withData.add(cause);
+    else this.#with[handed].add(cause.tool);
   }
 
   noteOwnCall(tool: string): void {
     this.#called.add(tool);
-    this.#withoutData.clear();
+    this.#with.nothing.clear();
     if (present?.tool === tool) this.#withData.delete(present);
+  }
+
+  /** Or each run would keep the one before it. */
+  clear(): void {
+    this.#withData.clear();
   }
 
   /** A tool whose result the run may have used. `named` gives the tools that its code names. */
   suspect(named: () => string[]): string | undefined {
     const [first] = this.#withData;
-    if (first || this.#withoutData.size === 0) return first?.tool;
-    return named().find((it) => this.#withoutData.has(it));
+    const { token, nothing } = this.#with;
+    const uncalled = [...token, ...nothing].filter((it) => !this.#called.has(it));
+    if (first || uncalled.length === 0) return first?.tool;
+    return named().find((it) => uncalled.includes(it));
   }
 }
 
@@ -71,9 +84,10 @@ const PERMIT = /^[^{]*\{\s*(undefined|(\[\s*\d+,\s*)?\[(Async)?Function)/;
 const TOKENS: unknown[] = [null, true, "1"];
 const OF_TOKEN = /^[^{]*\{\s*(null|true|'1')/;
 /** A pool hands over an instance of a class that results do not have, such as a connection. */
-const RESOURCE = /^[^{]*\{\s*(<ref \*\d+> )?[A-Z]\w* \{/;
+const RESOURCE = /^[^{]*\{\s*(\[(?!Object|Map|Set|Buffer|\w*Array)[A-Z]|[A-Z]\w* \{\})/;
+const ARRAY = /^[^{]*\{\s*\[Array\]/;
 const BRIEFLY = {
-  depth: 1,
+  depth: 0,
   colors: false,
   customInspect: false,
   maxArrayLength: 2,
@@ -149,7 +163,7 @@ function onMade(resource: object, awaited?: object): void {
   const owner = running();
   // If the run goes on to wait for something else, the call has only given it its turn.
   const cause = present && awaited && isStray(present, owner) ? undefined : present;
-  new Traced(resource, { owner, made: count, cause, awaited });
+  new Traced(resource, { owner, made: count, cause, awaited, isDerived: awaited !== undefined });
 }
 
 function onSettled(promise: object): void {
@@ -165,17 +179,18 @@ function beforeCallback(): void {
   present = own?.cause;
   if (!awaited) return;
   own.awaited = undefined;
-  const { cause, owner, made = count } = Traced.of(awaited) ?? {};
+  const trace = Traced.of(awaited) ?? { made: count };
+  const { cause, owner, made, isDerived } = trace;
   // A queue has waited for a job that is bound to its run, and passes on only that result.
   if (present && owner !== own.owner && isStray(present, owner)) present = undefined;
   if (!cause) return;
 
-  const hasWoken = made < cause.number && isStray(cause, owner);
+  const hasWoken = !isDerived && made < cause.number && isStray(cause, owner);
   const isNewer = cause.number > (present?.number ?? 0);
   if (hasWoken || (isNewer && isStray(cause, own.owner))) {
-    const hasData = !isPermit(awaited, cause);
-    if (hasWoken) owner?.strays.noteWake(cause, hasData);
-    if (!hasData) return;
+    const handed = (trace.handed ??= handedBy(awaited, cause));
+    if (hasWoken) owner?.strays.noteWake(cause, handed);
+    if (handed === "nothing" || (handed === "token" && hasWoken)) return;
   }
   if (isNewer) present = own.cause = cause;
 }
@@ -184,12 +199,15 @@ function isStray({ caller }: Cause, run: Run | undefined): boolean {
   return run !== undefined && run.isMemoised && !run.isClosed && !caller?.isWithin(run);
 }
 
-function isPermit(promise: object, { isToken }: Cause): boolean {
+function handedBy(promise: object, { isToken }: Cause): Handed {
   try {
-    const text = inspect(promise, BRIEFLY);
-    return PERMIT.test(text) || RESOURCE.test(text) || (!isToken && OF_TOKEN.test(text));
+    // Looking into a large object would take long.
+    let text = inspect(promise, BRIEFLY);
+    if (ARRAY.test(text)) text = inspect(promise, { ...BRIEFLY, depth: 1 });
+    if (PERMIT.test(text)) return "nothing";
+    return RESOURCE.test(text) || (!isToken && OF_TOKEN.test(text)) ? "token" : "data";
   } catch {
     // An exception in a hook would end the process.
-    return false;
+    return "data";
   }
 }

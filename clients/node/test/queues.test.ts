@@ -62,6 +62,12 @@ test("a result that looks like the token of a semaphore is data", async () => {
   match((await warnings()).join(), /may use a call of `score`/);
 });
 
+test("a job that returns `true` counts although the run goes on to another tool", async () => {
+  const isOld = (path: string) => queue.add(async () => (await read(path)) === "old");
+  await batch("verdicts", async (path) => shout(String(await isOld(path))));
+  match((await warnings()).join(), /may use a call of `read`/);
+});
+
 test("a run that returns the promise of an earlier call is not cached", async () => {
   let end: (text: string) => void;
   const text = new Promise<string>((resolve) => (end = resolve));
@@ -78,7 +84,7 @@ const keeping: Record<string, Queue> = {
   "a bound job": (job) => queue.add(AsyncResource.bind(job)),
   "p-limit": pLimit(1),
   "async-mutex": (job) => mutex.runExclusive(job),
-  "a chain": (job) => (last = last.then(job)),
+  "a chain": (job) => (last = last.catch(() => "").then(job)),
 };
 
 for (const [name, add] of Object.entries(keeping)) {
