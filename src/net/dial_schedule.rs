@@ -41,6 +41,9 @@ use crate::id::NodeId;
 
 /// The number of consecutive failures after which a learned address counts as unresponsive.
 const UNRESPONSIVE_AFTER_FAILURES: u32 = 3;
+/// Shortens the wait of the higher id after a break. The peer may be unable to dial, and a call
+/// waits only five seconds for it before it pays again.
+const FIRST_REDIAL_DIVISOR: u32 = 5;
 /// Caps the exponent of the backoff, so that it cannot overflow.
 const MAX_BACKOFF_DOUBLINGS: u32 = 16;
 
@@ -88,7 +91,9 @@ struct Target {
     state: State,
     /// When it was last dialed.
     last_attempt: Option<Instant>,
-    /// Failed dials and short-lived connections since the last stable connection.
+    /// The short-lived connections since the last stable one.
+    short_connections: u32,
+    /// Those, and the dials that have failed after the last of them.
     failures: u32,
     /// Whether the peer closed the connection early on the last attempt. This is normal when two
     /// nodes dial each other simultaneously and one connection is dropped. It is therefore reported
@@ -342,7 +347,8 @@ impl DialSchedule {
         {
             target.last_connected = Some(now);
             if target.state == State::Suspended {
-                target.failures = if stable { 0 } else { target.failures + 1 };
+                target.short_connections = if stable { 0 } else { target.short_connections + 1 };
+                target.failures = target.short_connections;
                 suspended.push(*id);
             }
         }
@@ -371,6 +377,7 @@ impl DialSchedule {
             last_connected: None,
             state,
             last_attempt: None,
+            short_connections: 0,
             failures: 0,
             unreported_hangup: false,
         };
@@ -424,7 +431,9 @@ impl DialSchedule {
         let mut wait = (self.timings.initial_backoff * (1 << doublings)).min(max_backoff);
         // The peer probably redials too, so the higher id waits longer, as in `add_discovered`.
         if target.learned && target.node.is_some_and(|node| self.me > node) {
-            wait += self.timings.higher_id_delay;
+            let has_just_broken = target.last_connected == Some(now);
+            let divisor = if has_just_broken { FIRST_REDIAL_DIVISOR } else { 1 };
+            wait += self.timings.higher_id_delay / divisor;
         }
         let due = now + self.jittered(wait);
         if let Some(target) = self.targets.get_mut(&id) {

@@ -144,7 +144,7 @@ impl Timings {
         max_backoff: Duration::from_secs(10),
         max_offline_backoff: Duration::from_secs(20),
         throttled_dial_interval: Duration::from_secs(20),
-        stable_after: Duration::from_secs(10),
+        stable_after: Duration::from_secs(2),
         higher_id_delay: Duration::from_secs(5),
         bulk_idle: Duration::from_secs(5),
         bulk_retry: Duration::from_secs(5),

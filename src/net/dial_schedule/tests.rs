@@ -265,3 +265,24 @@ fn an_address_of_this_node_is_not_dialed_again() {
     assert!(!schedule.on_failed(dial.id, &DialFailure::Itself, now), "it was learned");
     assert_eq!(schedule.targets.len(), 1);
 }
+
+#[test]
+fn a_break_is_mended_quickly_unless_connections_keep_ending_at_once() {
+    const SECOND: Duration = Duration::from_secs(1);
+    for peer in [LOWER, HIGHER] {
+        let mut now = Instant::now();
+        let mut schedule = schedule(now, &[]);
+        schedule.add_saved(peer, addr(1), now);
+        now += SECOND * 60;
+        fail_until(&mut schedule, now);
+        let mut wait_after = |lasted| {
+            schedule.on_connected(peer, now);
+            now += lasted;
+            schedule.on_disconnected(peer, now);
+            schedule.next_due().unwrap() - now
+        };
+        assert!(wait_after(Duration::ZERO) < SECOND * 2);
+        assert!((0..10).all(|_| wait_after(SECOND * 3) < SECOND * 2));
+        assert!((0..10).any(|_| wait_after(Duration::ZERO) > SECOND * 10));
+    }
+}
