@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::Call;
 use crate::record::RootKind;
-use crate::stream::Event;
+use crate::stream::{Diagnostic, Event};
 use crate::tools::encoding::Encoded;
 use crate::tools::question::Answered;
 use crate::tools::workspace::{Choice, is_of_a_directory};
@@ -79,9 +79,10 @@ impl Caller {
     pub(in crate::tools) fn see<I, T, E>(&self, event: &Event<I, Result<T, ToolFailure<E>>>) {
         match event {
             Event::End(result) => self.receive(result),
+            // If the next producer differs, `Mismatch` follows.
+            Event::Started(_) | Event::Chunk(_) | Event::Diagnostic(Diagnostic::ProducerLost) => {}
             // Its items may be other than the recorded ones.
             Event::Diagnostic(_) => self.begin(),
-            Event::Started(_) | Event::Chunk(_) => {}
         }
     }
 

@@ -560,3 +560,37 @@ fn an_expired_reader_is_renewed_by_a_node_that_lacks_its_list() {
         assert_eq!(fleet.evaluations("report"), 2);
     });
 }
+
+#[test]
+fn a_tool_that_reads_a_stream_across_the_end_of_its_daemon_is_paid_once() {
+    async fn tokens(call: Call, (): ()) -> Result<(), ToolError> {
+        call.emit(&1)?;
+        model(call, ()).await
+    }
+    sim::fleet(1).daemons().seeds(2).run(async |fleet| {
+        let payer = fleet.spawn(0, async |node: Host| {
+            node.tool("tokens", 1, tokens).observed().call(&()).await.unwrap();
+        });
+        fleet.sleep(Duration::from_secs(3)).await;
+        let reader = fleet.spawn(0, async |node: Host| {
+            let tokens = node.tool("tokens", 1, tokens).observed();
+            let read = move |_: Call, (): ()| {
+                let tokens = tokens.clone();
+                async move {
+                    let mut events = tokens.stream::<u8>(&());
+                    while events.next().await.is_some() {}
+                    Ok::<_, ToolError>(())
+                }
+            };
+            let outer = node.tool("outer", 1, read).observed().key(&());
+            for _ in 0..2 {
+                outer.call(&()).await.unwrap();
+            }
+        });
+        fleet.sleep(Duration::from_secs(3)).await;
+        fleet.kill_node(0);
+        payer.join().await;
+        reader.join().await;
+        assert_eq!([fleet.evaluations("tokens"), fleet.evaluations("outer")], [1, 1]);
+    });
+}
