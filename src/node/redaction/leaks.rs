@@ -102,14 +102,12 @@ impl Redaction {
         // A list of words, such as `["password", "username"]`, has no digits.
         if let Some((name, value)) = Self::as_header(json)
             && (Self::is_credential(&name) || is_cookie(&name))
-            && Self::text_of(value).is_some_and(|text| has_digit(&text))
+            && has_digit(&Self::text_of(value).unwrap_or_else(|| value.to_string()))
         {
             self.find_in(&name, value, found);
         }
-        if is_cookie(field)
-            && let Some(cookies) = Self::text_of(json)
-        {
-            found.extend(session_cookies(&cookies).map(|it| Cow::Owned(it.to_owned())));
+        if is_cookie(field) {
+            found.extend(cookies_in(json).into_iter().map(Cow::Owned));
         }
         if Self::is_credential(field) && !json.is_string() {
             let text = Self::text_of(json).filter(|text| is_distinctive(field, text));
@@ -124,7 +122,10 @@ impl Redaction {
             Json::String(text) => {
                 for word in runs(text, is_word) {
                     let name = &text[word.clone()];
-                    if name == "Bearer" || Self::is_credential(name) {
+                    if is_cookie(name) {
+                        let header = self.value_after(text, word).map_or("", |it| &text[it]);
+                        found.extend(session_cookies(header).map(Cow::from));
+                    } else if name == "Bearer" || Self::is_credential(name) {
                         let value = self.value_after(text, word).map(|value| &text[value]);
                         let value = value.map(|it| it.trim_end_matches(['.', ';', ')']));
                         // Prose and code also have "password is required" and `token = read()`.
@@ -179,15 +180,27 @@ fn bytes_of(json: &Json) -> Option<Cow<'_, [u8]>> {
     }
 }
 
-/// Those that may open a session, with their names. A value alone may be a date or a public id.
+/// What must not be repeated of a header, a single cookie, or a map of them.
+fn cookies_in(json: &Json) -> Vec<String> {
+    let secret = |name: &str, value| Redaction::text_of(value).filter(|it| is_session(name, it));
+    if let Some(header) = Redaction::text_of(json) {
+        session_cookies(&header).map(str::to_owned).collect()
+    } else if let Some((name, value)) = Redaction::as_header(json) {
+        secret(&name, value).into_iter().collect()
+    } else {
+        json.as_object().into_iter().flatten().filter_map(|(name, it)| secret(name, it)).collect()
+    }
+}
+
+/// With their names, since a browser's header also has dates and public ids.
 fn session_cookies(header: &str) -> impl Iterator<Item = &str> {
-    const ATTRIBUTES: [&str; 4] = ["DOMAIN", "EXPIRES", "MAX_AGE", "PATH"];
-    header.split(';').map(str::trim).filter(|cookie| {
-        let (name, value) = cookie.split_once('=').unwrap_or_default();
-        value.len() >= MIN_SECRET_LEN
-            && has_digit(value)
-            && !ATTRIBUTES.contains(&&*normalized(name))
-    })
+    let cookies = header.split(';').map(str::trim);
+    cookies.filter(|it| it.split_once('=').is_some_and(|(name, value)| is_session(name, value)))
+}
+
+fn is_session(name: &str, value: &str) -> bool {
+    let is_attribute = matches!(&*normalized(name), "DOMAIN" | "EXPIRES" | "MAX_AGE" | "PATH");
+    !is_attribute && value.len() >= MIN_SECRET_LEN && has_digit(value)
 }
 
 fn has_digit(text: &str) -> bool {

@@ -69,9 +69,14 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
             items.into_iter().enumerate().map(item).collect()
         }
         Json::Object(object) => {
+            let is_secret = host.redaction_rules().is_secret_field(field);
             let entry = |(name, value): (String, Json)| {
-                let field = header.as_ref().filter(|_| name.eq_ignore_ascii_case("value"));
-                (host.redact(&name), redacted(host, field.unwrap_or(&name), value, levels - 1))
+                let field = match &header {
+                    Some(header) if name.eq_ignore_ascii_case("value") => header.as_str(),
+                    _ if is_secret && name != "$bytes" => field,
+                    _ => &name,
+                };
+                (host.redact(&name), redacted(host, field, value, levels - 1))
             };
             object.into_iter().map(entry).collect()
         }
@@ -283,5 +288,16 @@ mod tests {
         assert!(leaks(json!("sent id=marlin123")));
         assert!(leaks(json!(["sword", [1], "fish1"])));
         assert!(!leaks(json!("sent lang=en; Max-Age=31536000")));
+
+        for given in [
+            json!({"cookies": {"id": "marlin123"}}),
+            json!({"cookies": [{"name": "id", "value": "marlin123"}]}),
+            json!(["Cookie: id=marlin123"]),
+            json!([["x-api-key", ["marlin123"]]]),
+        ] {
+            let shown = redacted(&host, "", given.clone(), MAX_SHOWN_DEPTH).to_string();
+            assert!(!shown.contains("marlin"), "{shown}");
+            assert!(leak(&host, &given, &[], &given.to_string().into()).is_some(), "{given}");
+        }
     }
 }
