@@ -12,7 +12,7 @@ import type { Definition } from "./definition.js";
 import { warnOnce } from "./errors.js";
 import type { Exchange, Found } from "./exchange.js";
 import { now } from "./pauses.js";
-import { unwatched } from "./timeouts.js";
+import { leaveTurnOfTimer, unwatched } from "./timeouts.js";
 import { decode, encodeResult } from "./values.js";
 
 export type AnyGenerator<I = unknown, R = unknown> = AsyncGenerator<I, R> | Generator<I, R>;
@@ -160,6 +160,8 @@ export class Producer {
         const encoded = (): unknown => JSON.parse(encodeResult(value).json);
         const isRepeated = exchange.delivered.isRepeated(encoded);
         const copy = await exchange.emit(value);
+        // Without a node, a timer of the generator would seem to wake its consumer.
+        await leaveTurnOfTimer();
         exchange.pauses.setPaused(true);
         this.#pausedAt = now();
         this.#itemCount += 1;

@@ -8,6 +8,7 @@
 
 import { createHook, executionAsyncResource } from "node:async_hooks";
 import { getEventListeners } from "node:events";
+import { setImmediate } from "node:timers";
 import { inspect } from "node:util";
 import v8 from "node:v8";
 
@@ -156,6 +157,11 @@ export function warnOfTimer(tool: string, isForReplay: boolean): void {
 /** Runs the client's own work, whose timers and promises are not those of the calling tool. */
 export function unwatched<T>(work: () => T): T {
   return current.run(undefined, work);
+}
+
+/** Ends outside the turn of any timer, as a request to the node does. */
+export async function leaveTurnOfTimer(): Promise<void> {
+  if (isTurnOfTimer) await new Promise((resolve) => deferred.delete(setImmediate(resolve)));
 }
 
 /** The first statement of a call's async function, whose promise has thus just been made. */

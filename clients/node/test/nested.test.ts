@@ -566,3 +566,16 @@ test("the policy of the inner tool holds", async () => {
   notEqual(await outer(), await outer());
   await warnings();
 });
+
+test("the timers of an inner stream are not its reader's after the node has died", async () => {
+  const kill = await mortalNode();
+  const options = { observed: true, version: 1, key: null };
+  async function* generate() {
+    await kill();
+    for (const item of [1, 2, 3]) yield await setTimeout(20, item);
+  }
+  const tokens = tool("tokens of a dead node", generate, options);
+  const { value, id } = await tool("their reader", () => collect(tokens()), options).answer();
+  deepEqual(value, [1, 2, 3]);
+  notEqual(id, null);
+});
