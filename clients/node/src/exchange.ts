@@ -621,6 +621,8 @@ export class Exchange {
     }
     this.#hangUp();
     [this.#response, this.#resumed] = [await this.#resumed, undefined];
+    // An ordinary call would wait for resumed ones, and a peer would pay meanwhile.
+    if (this.#isPaid) this.#response ??= await post("/v1/calls", this.#body(true));
     const end = await this.#end();
     this.#isLost = end !== undefined;
     if (end) return end;

@@ -11,13 +11,16 @@ from typing import Any
 from . import (
     _inputs,
     _models,
+    _node,
     _results,
+    _resume,
     _runs,
     _strays,
 )
 from ._call import Call
 from ._definition import Answer
 from ._errors import Error, Missing, Unavailable, warn_once
+from ._http import Connection
 from ._lookup import Lookup
 from ._pending import DOUBT
 from ._values import to_json
@@ -183,9 +186,8 @@ class Exchange(Lookup):
             self._hang_up()
             if self.began < _runs.last_fork() or self.pending.shared:
                 raise  # Only the lost node knew which tools a child process has asked.
-        if self._watch and (resumed := self._watch.end()):
-            resumed.set_blocking(self._blocking)
-            self._response = resumed
+        if self._watch:
+            self._response = await self._claim_again(self._watch)
         try:
             name, end = await self._next_claim_or_end()
         except Missing:
@@ -203,6 +205,15 @@ class Exchange(Lookup):
         for item in self._items:
             await self._tell("items", {"items": [item]}, self._blocking)
         return await self._commit(data)
+
+    async def _claim_again(self, watch: _resume.Watch) -> Connection:
+        """An ordinary call would wait for resumed ones, and a peer would pay meanwhile."""
+        while watch.wind_down():
+            await self.sleep(_resume.CHECK_SECONDS)
+        if resumed := watch.end():
+            resumed.set_blocking(self._blocking)
+            return resumed
+        return await _node.post("/v1/calls", self._body(is_resumed=True), self._blocking)
 
     async def _commit(self, data: Any) -> Any:
         if self._is_volatile:

@@ -14,7 +14,7 @@ from ._errors import Error
 from ._http import Body, Connection, finish
 from ._pauses import Pauses
 
-_CHECK_SECONDS = 0.1
+CHECK_SECONDS = 0.1
 # A node that ends at every start is not started for ever.
 _MAX_RESUMPTIONS = 16
 # The same for a caller that waits for another's run.
@@ -30,6 +30,7 @@ class Watch:
         self._pauses = pauses
         self._has_ended = threading.Event()
         self._lock = threading.Lock()
+        self._is_resuming = False
         self._resumed: Connection | None = None
         self._body: Callable[[], Body] | None = body
         # A thread may inherit the context, where its waits would be timeouts of the outer tool.
@@ -39,11 +40,17 @@ class Watch:
             threading.Thread(target=run, name="evalmesh", daemon=True).start()
 
     def _run(self, connection: Connection) -> None:
+        try:
+            self._watch(connection)
+        finally:
+            self._is_resuming = False
+
+    def _watch(self, connection: Connection) -> None:
         with contextlib.suppress(Error):
             for _ in range(_MAX_RESUMPTIONS):
                 while not connection.is_broken():
                     self._pauses.beat()
-                    if self._has_ended.wait(_CHECK_SECONDS):
+                    if self._has_ended.wait(CHECK_SECONDS):
                         return
                 if (body := self._describe()) is None:
                     return
@@ -54,11 +61,19 @@ class Watch:
                         return
                     if self._resumed:
                         self._resumed.close()
-                    self._resumed = connection
+                    self._resumed, self._is_resuming = connection, False
 
     def _describe(self) -> Body | None:
-        body = self._body
+        with self._lock:
+            body = self._body
+            self._is_resuming = body is not None
         return body() if body else None
+
+    def wind_down(self) -> bool:
+        """Begins no further request. Returns whether one is under way, which `end` would drop."""
+        with self._lock:
+            self._body = None
+            return self._is_resuming
 
     def end(self) -> Connection | None:
         """The response of the next node, if the call has been made again."""
