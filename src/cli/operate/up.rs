@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use tracing::{error, info, warn};
 
 use crate::cli::logging::{self, LogArgs};
@@ -269,6 +270,8 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     let code = runtime.block_on(async {
         // A client that stops the node has handed its answers over, or starts another node.
         let mut hand_over_limit = Duration::ZERO;
+        let mut serving =
+            Box::pin(routes::serve_in(&node, &directory, door_lock, &door_usage).fuse());
         tokio::select! {
             signal = stop_signal() => {
                 signal?;
@@ -278,7 +281,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
             () = node.wait_until_unused(background::IDLE_TIMEOUT, is_used), if args.background => {}
             // Never returns. Keeps `cache_is_on` up to date.
             () = cache::serve_while_on(&node, &directory, &cache_is_on) => {}
-            () = routes::serve_in(&node, &directory, door_lock, &door_usage) => {}
+            () = &mut serving => {}
             () = executable => {}
             // The node stopped on an internal error. Exit, so that a supervisor can restart it.
             () = node.closed() => {
@@ -286,8 +289,9 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
                 return Ok(exit::FAILED);
             }
         }
-        stop(node, hand_over_limit).await
+        stop(node.clone(), hand_over_limit, serving).await
     });
+    drop(node);
     runtime.shutdown_background();
     let code = code.map_err(|error: io::Error| {
         Failure::new(exit::FAILED, format!("cannot wait for Ctrl-C: {error}"), None)
@@ -297,10 +301,22 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
 }
 
 /// Hands the node's answers over to a keeper, and shuts it down. Returns the exit code.
-async fn stop(node: Node, hand_over_limit: Duration) -> io::Result<u8> {
+///
+/// Clients are served until the shutdown. Or peers would see their runs abandoned, and pay too.
+async fn stop(
+    node: Node,
+    hand_over_limit: Duration,
+    serving: impl Future<Output = ()>,
+) -> io::Result<u8> {
     info!("stopping; Ctrl-C again stops at once");
     let stopping = async {
-        hand_over::run(&node.clone().into(), hand_over_limit, &|line| info!("{line}")).await;
+        let handing_over = async {
+            hand_over::run(&node.clone().into(), hand_over_limit, &|line| info!("{line}")).await;
+        };
+        tokio::select! {
+            () = handing_over => {}
+            () = serving.then(|()| std::future::pending::<()>()) => {}
+        }
         if let Some(bucket) = node.bucket() {
             bucket.note_handed_over();
         }
