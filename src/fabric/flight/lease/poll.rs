@@ -28,8 +28,9 @@ use crate::record::Resolved;
 
 /// How often a poll is repeated to the members that have not responded.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the clients of a restarted node get to tell it what they are still computing.
-const RESUME_TIME: Duration = Duration::from_millis(500);
+/// How long the clients of a restarted node get to tell it what they are still computing. That
+/// node lets its own callers wait as long.
+const RESUME_TIME: Duration = Duration::from_secs(2);
 /// How much time a poll has left at least after it has let another node go first.
 const TIE_PATIENCE: Duration = Duration::from_secs(1);
 
