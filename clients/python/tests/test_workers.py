@@ -170,3 +170,34 @@ def test_a_worker_that_an_earlier_run_has_started_may_call_for_a_later_one(is_di
 
     with pytest.warns(CacheWarning, match="may have called `inner`"):
         assert asyncio.run(main()) == [True, False]
+
+
+IN_PACKAGE = """
+import eventlet, evalmesh
+
+@evalmesh.tool(observed=True, version=1, tape="tape")
+def outer():
+    from . import read
+    return eventlet.spawn(read, "a").wait()
+"""
+TAPED = """
+import eventlet; eventlet.monkey_patch()
+import sys
+from agent.steps import outer
+
+print(outer.options(policy=sys.argv[1])())
+"""
+
+
+def test_a_workers_call_of_a_relative_import_is_made_again_by_the_next_recording():
+    Path("agent").mkdir()
+    Path("agent/__init__.py").write_text(
+        "import evalmesh\n@evalmesh.tool\ndef read(call, path): return call.read_text(path)"
+    )
+    Path("agent/steps.py").write_text(IN_PACKAGE)
+    Path("script.py").write_text(TAPED)
+    printed = ""
+    for text, policy in [("old", "normal"), ("newer", "normal"), ("newest", "replay")]:
+        Path("a").write_text(text)
+        printed += output(sys.executable, "script.py", policy)
+    assert printed.split() == ["old", "newer", "newer"]

@@ -6,6 +6,7 @@ caller, such as a script or the handler of a request, names what it calls.
 """
 
 import contextlib
+import importlib.util
 import os
 import sys
 import threading
@@ -32,7 +33,7 @@ class _Site(NamedTuple):
     stack: frozenset[tuple[str, types.CodeType]]
     """With the names of the modules."""
     is_in_task: bool
-    """Of asyncio or of a pool."""
+    """Whether a task of asyncio or of a pool has made the call."""
     late_work: types.CodeType | None
     """The function of its task or thread, if a run has started that, and has ended."""
 
@@ -41,7 +42,7 @@ class _Reach(NamedTuple):
     """What the code of a tool uses, without going through other tools."""
 
     tools: dict[str, str]
-    """The names of their functions, by their own."""
+    """For each tool's name, that of its function."""
     code: set[types.CodeType]
 
     def has_job(self) -> bool:
@@ -164,5 +165,8 @@ class _ReachWalk(Walk):
         self, names: dict[str, Any], level: int, module: str, taken: tuple[str, ...], way: Way
     ) -> str:
         """The run has imported what it needed."""
-        is_loaded = not level and module in sys.modules
-        return super()._import(names, level, module, taken, way) if is_loaded else ""
+        with contextlib.suppress(ImportError):  # a relative one in a script
+            name = importlib.util.resolve_name("." * level + module, names.get("__package__"))
+            if name in sys.modules:
+                return super()._import(names, level, module, taken, way)
+        return ""
