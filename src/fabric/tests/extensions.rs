@@ -60,23 +60,47 @@ fn the_name_of_a_peer_is_one_line_and_known_while_it_is_connected() {
     assert_eq!(fabric.names().into_values().collect::<Vec<_>>(), ["desk"]);
 }
 
+fn look_up_paid(script: &mut Script) {
+    let question = CallerQuestion {
+        caller: CallerId(1),
+        id: request(1).0,
+        request: None,
+        answer_from: AnswerFrom::HeldOnly,
+        accept: Accept::Members,
+        timeout: None,
+        is_nested: false,
+    };
+    let input = ExtendedInput::Eval(question, Terms { is_paid: true, ..Terms::default() });
+    script.fabric.handle_extended(Time(script.now), input, &mut Outputs::default());
+}
+
+#[test]
+fn a_restarted_member_is_asked_only_after_its_clients_could_resume() {
+    for (has_restarted, waits) in [(false, 0), (true, 2)] {
+        let (mut script, mut peer) = (Script::new(), Remote::new(1));
+        script.join(&peer, ms(1));
+        script.give(Input::PeerDown(peer.node()));
+        if has_restarted {
+            peer.epoch.epoch = EpochId::from_bytes([2; 16]);
+        }
+        let connected = script.now;
+        script.join(&peer, ms(1));
+        look_up_paid(&mut script);
+        while script.asks(&peer).is_empty() && script.now < ms(60_000) {
+            script.pass(ms(100));
+            script.answer_heartbeats(&peer);
+        }
+        assert_eq!(script.now.saturating_sub(connected).as_secs(), waits);
+    }
+}
+
 #[test]
 fn a_paid_miss_waits_longer_for_a_member_that_says_it_is_busy() {
     for (is_busy, waits) in [(false, 5), (true, 30)] {
         let (mut script, peer) = (Script::new(), Remote::new(1));
         script.join(&peer, ms(1));
-        let question = CallerQuestion {
-            caller: CallerId(1),
-            id: request(1).0,
-            request: None,
-            answer_from: AnswerFrom::HeldOnly,
-            accept: Accept::Members,
-            timeout: None,
-            is_nested: false,
-        };
-        let (began, terms) = (script.now, Terms { is_paid: true, ..Terms::default() });
-        let input = ExtendedInput::Eval(question, terms);
-        script.fabric.handle_extended(Time(began), input, &mut Outputs::default());
+        let began = script.now;
+        look_up_paid(&mut script);
         while script.deliveries().is_empty() && script.now < ms(60_000) {
             script.pass(ms(100));
             script.answer_heartbeats(&peer);
