@@ -160,6 +160,7 @@ impl Cassette {
     /// Turns the present time in the metadata of a new record into its [`Self::observed_at`].
     pub(crate) fn date(&self, metadata: &mut Observation, facts: &mut Facts) {
         let now = metadata.observed_at;
+        facts.end_at(now);
         let earliest = self.date_among_cutoffs(metadata.trace.as_ref(), facts, now);
         // A run that was cut off must not come after the answer that has replaced it.
         let is_cut_off = earliest < now && earliest != facts.made_at(now);

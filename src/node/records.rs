@@ -75,6 +75,7 @@ impl Node {
                 let payloads =
                     evaluated.reply.payloads().map(|payload| to_ledger_blob(cassette, payload));
                 let payloads = payloads.collect::<Result<Vec<_>, _>>()?;
+                evaluated.reply.facts.end_at(now);
                 evaluated.reply.facts.host = cassette.labelled_host(&evaluated.reply.facts, now);
                 // If the latest answer wins, this one must be later than all others, whatever the
                 // clock says.

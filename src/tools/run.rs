@@ -56,7 +56,7 @@ use crate::node::control::calls;
 use crate::node::{spawn, unix_micros};
 use crate::record::RootKind;
 use crate::reply::{Facts, Payload, Reply};
-use crate::request::Class;
+use crate::request::{Class, Terms};
 use crate::simulated::{Ended, Operation, Traced};
 use crate::stream::{Spool, add_items};
 
@@ -363,7 +363,7 @@ impl Run {
 
     /// Calls the function. Returns its reply, and what it read.
     async fn call_function(&self) -> Result<(Reply, Tracked), EvalError> {
-        let began_micros = unix_micros();
+        let (began_at, began_micros) = (self.host.now(), unix_micros());
         let tracked = Arc::<Mutex<Tracked>>::default();
         let began = self.class.is_memoised().then(|| Began::now(&self.host));
         let running = began.as_ref().map(Began::running).unwrap_or_default();
@@ -393,7 +393,9 @@ impl Run {
         let mut reply = self.with_items(&tracked, running).await?;
         let took = Duration::from_micros(unix_micros().saturating_sub(began_micros));
         let mut tracked = take(&mut *tracked.lock().unwrap_or_else(PoisonError::into_inner));
-        reply.facts = Facts { duration: took.max(tracked.ran), ..Facts::default() };
+        // A client's run may be older than this node.
+        let began_at = began_at.min(Terms::earliest(self.host.now(), Some(tracked.ran)));
+        reply.facts = Facts::of_run(began_at, took.max(tracked.ran));
         tracked.unfinished += usize::from(stack.has_incomplete_answer());
         if tracked.unfinished > 0 {
             // Or the outer tool would seem to be uncacheable, and those who wait for it would pay.

@@ -216,8 +216,7 @@ impl Record {
     /// When the evaluation began, in microseconds since 1970.
     #[must_use]
     pub fn began_at(&self) -> u64 {
-        let took = u64::try_from(self.duration.as_micros()).unwrap_or(u64::MAX);
-        self.made_at().saturating_sub(took)
+        age::start(self.fuel, self.observed_at, self.duration)
     }
 
     /// Whether the id of its question must not be told to other nodes.

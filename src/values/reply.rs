@@ -126,7 +126,7 @@ pub struct OutputFile {
 pub struct Facts {
     /// How long it ran.
     pub duration: Duration,
-    /// Unused. It is still here because records are encoded with it.
+    /// Not for programs to interpret: nodes keep times in it, since its encoding is fixed.
     pub fuel: Option<u64>,
     /// Where it ran: architecture and system.
     pub host: SmolStr,

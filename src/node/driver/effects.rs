@@ -402,6 +402,7 @@ impl Effects for NodeEffects {
         let Some(slot) = self.threads.reserve(on_failure) else { return };
         let (recorder, producer) = (self.recorder(), self.signer.node());
         let (len, now) = (evaluated.reply.len(), self.node.unix_micros());
+        evaluated.reply.facts.end_at(now);
         // For a reproducible class this reads no disk.
         let facts = &evaluated.reply.facts;
         let earliest =

@@ -7,6 +7,9 @@
 //! For a run that has stood still, the real time is when it would have ended otherwise.
 //!
 //! The encoding of records cannot grow, so that time is in `fuel`, which no release interprets.
+//!
+//! A run's start is its end less its duration, and a record ends when the node dates it. So on its
+//! way to the node, a tool's reply has its start in `fuel`. Otherwise each delay would move that.
 
 #![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes ask for ages"))]
 
@@ -22,6 +25,8 @@ const MAX_CLOCK_DIFFERENCE: u64 = 30_000_000;
 const MIN_POSTDATING: u64 = 100_000;
 /// A time in 2001. Smaller numbers in `fuel` are the steps that release da30a29 counted.
 const EARLIEST_TIME: u64 = 1_000_000_000_000_000;
+/// Marks the time in `fuel` as a start. Read as an end, it is later than any date, and is ignored.
+const IS_START: u64 = 1 << 62;
 
 impl Record {
     /// How old the record is at `now`. `None` if its time is not believable: it is in the future by
@@ -48,7 +53,7 @@ impl Record {
 
     /// Whether it is postdated, or its run has stood still.
     pub(crate) fn has_real_time(&self) -> bool {
-        self.fuel.is_some_and(|fuel| fuel >= EARLIEST_TIME)
+        self.fuel.is_some_and(|fuel| (EARLIEST_TIME..IS_START).contains(&fuel))
     }
 
     /// `fuel`, unless it is a time.
@@ -70,7 +75,20 @@ impl Reply {
 impl Facts {
     /// [`Record::made_at`], if they have it.
     pub(crate) fn date(&self) -> Option<u64> {
-        self.fuel.filter(|time| *time >= EARLIEST_TIME)
+        self.fuel.filter(|time| (EARLIEST_TIME..IS_START).contains(time))
+    }
+
+    /// Those of a run that has begun at this time, and has not been dated yet.
+    pub(crate) fn of_run(began_at: u64, duration: Duration) -> Self {
+        Self { duration, fuel: Some(IS_START | began_at), ..Self::default() }
+    }
+
+    /// Lets a run whose start is noted last until `now`.
+    pub(crate) fn end_at(&mut self, now: u64) {
+        if self.fuel.is_some_and(|fuel| fuel >= IS_START) {
+            self.duration = self.duration.max(Duration::from_micros(now - self.began_at(now)));
+            self.fuel = None;
+        }
     }
 
     /// [`Record::made_at`] for the record of these facts.
@@ -87,15 +105,25 @@ impl Facts {
 
     /// [`Record::began_at`] for a run that ends `now`.
     pub(crate) fn began_at(&self, now: u64) -> u64 {
-        self.made_at(now).saturating_sub(micros(self.duration))
+        start(self.fuel, now, self.duration)
     }
 
     /// Takes the time for which a run has stood still off its end, which is `now`.
     pub(crate) fn note_pause(&mut self, now: u64, paused: Duration) {
+        if micros(paused.min(self.duration)) < MIN_POSTDATING {
+            return;
+        }
+        self.end_at(now);
         self.note_postdating(now.saturating_sub(micros(paused.min(self.duration))), now);
         self.duration =
             self.duration.saturating_sub(Duration::from_micros(now - self.made_at(now)));
     }
+}
+
+/// When a run began. Nodes of 0.1.0 leave a marked start in its record.
+pub(super) fn start(fuel: Option<u64>, observed_at: u64, duration: Duration) -> u64 {
+    let latest = real_time(fuel, observed_at).saturating_sub(micros(duration));
+    fuel.and_then(|fuel| fuel.checked_sub(IS_START)).map_or(latest, |start| start.min(latest))
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -141,6 +169,22 @@ mod tests {
             facts.note_postdating(NOW, observed_at);
             assert_eq!(facts.made_at(observed_at), NOW - 7 * SECOND);
             assert_eq!(facts.began_at(NOW), NOW - 9 * SECOND);
+        }
+    }
+
+    #[test]
+    fn a_delay_after_a_run_does_not_move_its_start() {
+        let (start, later) = (NOW - 9 * SECOND, NOW + SECOND);
+        for (paused, made_at) in [(0, later), (7, NOW - 7 * SECOND)] {
+            let mut facts = Facts::of_run(start, Duration::from_secs(8));
+            assert_eq!(facts.date(), None);
+            facts.note_pause(NOW, Duration::from_secs(paused));
+            assert_eq!((facts.began_at(later), facts.made_at(later)), (start, made_at));
+            facts.end_at(later);
+            let Facts { duration, fuel, .. } = facts;
+            let record = Record { observed_at: later, duration, fuel, ..record() };
+            assert_eq!((record.began_at(), record.made_at()), (start, made_at));
+            assert_eq!(record.has_real_time(), paused > 0);
         }
     }
 
