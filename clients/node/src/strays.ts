@@ -151,7 +151,7 @@ export function forgetCause(): void {
 }
 
 export function warnOfStray(tool: string, inner: string, isForReplay: boolean): void {
-  const fate = isForReplay ? "kept only for replays" : "not cached";
+  const fate = isForReplay ? "kept on the tape but in doubt" : "not cached";
   warnOnce(
     `this result of \`${tool}\` is ${fate}, because it may use a call of \`${inner}\` in ` +
       "another promise chain; wrap a queue's jobs in `AsyncResource.bind`, and share no promises",

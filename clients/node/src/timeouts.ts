@@ -146,7 +146,7 @@ export function watchTimers(timing: Timing): () => void {
 }
 
 export function warnOfTimer(tool: string, isForReplay: boolean): void {
-  const fate = isForReplay ? "kept only for replays" : "not cached";
+  const fate = isForReplay ? "kept on the tape but in doubt" : "not cached";
   warnOnce(
     `this result of \`${tool}\` is ${fate}, because a timer fired ` +
       "or a race ended during a nested call, as in a timeout; " +

@@ -524,7 +524,7 @@ test("on a tape, only a replay uses what may be the fallback of a timeout", asyn
   for (const value of ["fallback", "answer"]) {
     deepEqual([await outer(), await replayed()], [value, value]);
   }
-  match(String(await warnings()), /kept only for replays/);
+  match(String(await warnings()), /kept on the tape but in doubt/);
 });
 
 test("a recording keeps to its observation that has slept, and the next one does not", async () => {
@@ -535,7 +535,7 @@ test("a recording keeps to its observation that has slept, and the next one does
   deepEqual([await plan(), await plan(), await tool("staggers", planning, options)()], [1, 1, 1]);
   cpSync("tape", "of another process");
   equal(await plan.options({ tape: "of another process" })(), 2);
-  match(String(await warnings()), /kept only for replays/);
+  match(String(await warnings()), /kept on the tape but in doubt/);
 });
 
 test("a hit does not follow a run for other files that begins with the same item", async () => {

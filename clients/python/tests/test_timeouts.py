@@ -231,7 +231,7 @@ def test_on_a_tape_only_a_replay_uses_what_may_be_a_fallback():
         return "fallback" if is_late else "answer"
 
     both = [taped_agent, taped_agent.options(policy="replay")]
-    with pytest.warns(match="kept only for replays"):
+    with pytest.warns(match="kept on the tape but in doubt"):
         assert [asyncio.run(it()) for it in both] == ["fallback"] * 2
     assert [asyncio.run(it()) for it in both] == ["answer"] * 2
 

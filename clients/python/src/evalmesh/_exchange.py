@@ -146,7 +146,7 @@ class Exchange(Lookup):
             # A tool that only sleeps is cached by its next run. A tape may have no next.
             if self._is_taped() and not self._is_volatile:
                 name = self.tool.name
-                warn_once(f"the result of `{name}` is kept only for replays, because {why}")
+                warn_once(f"the result of `{name}` is kept on the tape but in doubt, because {why}")
                 await self._track_variable(DOUBT, self._blocking)
                 return
         # A call that has failed or was cancelled is a reason that the tool knows itself.
@@ -160,7 +160,7 @@ class Exchange(Lookup):
         if not self.is_memoised or self._is_volatile:
             return
         if inner := _strays.suspect(self.tool, self._function_began, self._called):
-            fate = "kept only for replays" if self._is_taped() else "not cached"
+            fate = "kept on the tape but in doubt" if self._is_taped() else "not cached"
             warn_once(
                 f"the result of `{self.tool.name}` is {fate}, because a worker that lacks its "
                 f"context may have called `{inner}` for it; use `call.ask` there"
