@@ -98,6 +98,11 @@ impl KnownPeers {
     }
 }
 
+/// The addresses in the file, those of the most recently connected peer first. Blocks.
+pub(crate) fn saved_addresses(path: PathBuf) -> impl Iterator<Item = SocketAddr> {
+    KnownPeers::load(path, Instant::now()).1.into_iter().map(|(_, addr)| addr)
+}
+
 /// Overwrites the file with a single peer. Used when this node joins a fleet (a group of nodes)
 /// through that peer, so that it can reconnect even if it is killed before the first periodic save.
 /// Blocks.

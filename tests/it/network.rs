@@ -77,6 +77,22 @@ async fn a_holder_that_comes_back_answers_again() {
 }
 
 #[tokio::test]
+async fn a_restarted_node_learns_of_a_member_that_has_moved_meanwhile() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let start = |name| start(&folder.path().join(name), "127.0.0.1:0");
+    let (founder, names) = (start("founder"), ["first", "second"]);
+    for member in names.map(start) {
+        join(&member, &founder).await;
+        member.shutdown();
+    }
+    let [first, second] = names.map(start);
+    until("them to meet", async || first.status().await.peers.len() == 2).await;
+    for node in [first, second, founder] {
+        node.shutdown();
+    }
+}
+
+#[tokio::test]
 async fn a_node_is_expelled_by_the_beginning_of_its_id_but_not_by_an_empty_one() {
     let folder = tempfile::tempdir().expect("a folder");
     let [founder, member, reader] =

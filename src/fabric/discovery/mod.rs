@@ -1,9 +1,9 @@
 //! Peer discovery: a node that knows one peer learns the addresses of the others from it.
 //!
 //! Every node tells each new peer where it listens. It also asks its bootstrap peers, which the
-//! user configured, for their peer lists, and dials those nodes. The request subscribes it to later
-//! arrivals for [`SUBSCRIPTION_TIME`]. Only bootstrap peers are asked, so a new node is not sent a
-//! list by every node that it connects to. All of this uses the message [`Addresses`].
+//! user configured or it has last seen, for their peer lists, and dials those nodes. The request
+//! subscribes it to later arrivals for [`SUBSCRIPTION_TIME`]. Only bootstrap peers are asked, so a
+//! new node is not sent a list by every node that it connects to. All of this uses [`Addresses`].
 //!
 //! When the *fabric*, the state machine that calls this module, needs a particular node that is not
 //! connected, it starts a *search*: it dials the node's last known addresses and asks a few peers

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::inviter::{Inviter, saved_names};
 use crate::error::EvalError;
 use crate::fabric::Input;
-use crate::net::known_peers::remember_only;
+use crate::net::known_peers::{remember_only, saved_addresses};
 use crate::net::{FleetSecret, HostAddr, NetConfig, NetError, PeerAddr};
 use crate::node::driver::{Driver, Event, Interruption};
 use crate::node::peer_streams::{PeerEvents, PeerStreams};
@@ -25,6 +25,9 @@ pub(super) const KNOWN_PEERS_FILE: &str = "known-peers";
 /// The maximum number of addresses in an invitation. A user copies it as one line, which should
 /// stay short.
 const MAX_INVITATION_ADDRESSES: usize = 4;
+/// At how many saved addresses a node asks for those of others, which may have joined or moved
+/// while it was off. Not at all of them, since each peer sends its whole list.
+const MAX_SAVED_TO_ASK: usize = 8;
 /// How long to wait for the addresses of a new listener.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often to check for them.
@@ -134,7 +137,9 @@ pub(in crate::node) fn start_network(
         mdns: network.mdns,
         transport: network.transport,
     };
-    let bootstrap: Vec<_> = config.peers.iter().map(|peer| peer.addr.clone()).collect();
+    let mut bootstrap: Vec<_> = config.peers.iter().map(|peer| peer.addr.clone()).collect();
+    let saved = config.known_peers.clone().into_iter().flat_map(saved_addresses);
+    bootstrap.extend(saved.take(MAX_SAVED_TO_ASK).map(HostAddr::Ip));
     let (peers, peer_events) = match PeerStreams::start(config.clone()) {
         // `any_port` allows falling back to port 0, for which the OS picks a free port.
         Err(error @ NetError::AddressInUse { .. }) if network.any_port => {
@@ -146,8 +151,8 @@ pub(in crate::node) fn start_network(
     };
     driver.set_network(peers, peer_events);
     for address in bootstrap {
-        // Report the configured peers and the inviter to the event loop, which asks them for the
-        // addresses of others. A host name is reported later, when the transport has resolved it.
+        // The event loop asks these peers for the addresses of others. A host name is reported
+        // later, when the transport has resolved it.
         if let HostAddr::Ip(address) = address {
             driver.apply(Input::BootstrapResolved(address));
         }
