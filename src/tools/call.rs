@@ -270,7 +270,14 @@ impl Call {
             let (dependency, fingerprint) = self.workspace.location();
             self.tracked().insert(dependency, fingerprint);
         }
-        let name = self.workspace.name(path)?;
+        let (name, literal) = (self.workspace.name(path)?, self.workspace.literal_name(path)?);
+        if literal != name {
+            let (workspace, input) =
+                (Arc::clone(&self.workspace), Dependency { kind, name: literal });
+            let (seen, input) =
+                self.blocking(move || (workspace.fingerprint(&input), input)).await?;
+            self.tracked().insert(input, seen);
+        }
         let path = self.workspace.path(&name);
         let result = self.blocking(move || read(&path)).await?;
         self.tracked().insert(Dependency { kind, name }, fingerprint(&result));

@@ -205,6 +205,8 @@ impl Notes {
             if Path::new(&name).is_absolute() {
                 unhashed.push(Dependency::machine());
             }
+            let literal = workspace.literal_name(&path).ok().filter(|it| *it != name);
+            unhashed.extend(literal.map(|name| Dependency { kind: RootKind::Content, name }));
             let dependency = Dependency { kind: RootKind::Content, name };
             match hash {
                 Some(hash) => drop(fingerprints.insert(dependency, hash)),

@@ -214,20 +214,37 @@ impl Workspace {
         self.is_strict
     }
 
-    /// Normalizes a relative or absolute path to a name relative to the workspace. `..` is resolved
-    /// lexically. Fails if the path leaves the workspace or is not UTF-8.
+    /// Normalizes a relative or absolute path to a name relative to the workspace. A `..` stays
+    /// only after a symlink. Fails if the text of the path leaves the workspace or is not UTF-8.
     pub(super) fn name(&self, path: &Path) -> io::Result<String> {
+        self.name_with(path, |before| before.ends_with("..") || before.is_symlink())
+    }
+
+    /// As [`Self::name`], with each `..`. It stays right when a directory becomes a symlink.
+    pub(super) fn literal_name(&self, path: &Path) -> io::Result<String> {
+        self.name_with(path, |_| true)
+    }
+
+    fn name_with(&self, path: &Path, keeps_parent_of: fn(&Path) -> bool) -> io::Result<String> {
         let inside =
             if path.is_absolute() { path.strip_prefix(&self.root).ok() } else { Some(path) };
         let outside = || {
             let what = format!("{} is outside of {}", path.display(), self.root.display());
             io::Error::new(io::ErrorKind::InvalidInput, what)
         };
-        let mut parts = Vec::new();
+        let (mut parts, mut depth) = (Vec::new(), 0_usize);
         for part in inside.ok_or_else(outside)?.components() {
+            depth += usize::from(matches!(part, Component::Normal(_)));
             match part {
                 Component::CurDir => {}
-                Component::ParentDir => drop(parts.pop().ok_or_else(outside)?),
+                Component::ParentDir => {
+                    depth = depth.checked_sub(1).ok_or_else(outside)?;
+                    if keeps_parent_of(&self.path(&parts.join("/"))) {
+                        parts.push("..");
+                    } else {
+                        parts.pop();
+                    }
+                }
                 Component::Normal(name) => parts.push(name.to_str().ok_or_else(|| {
                     let what = format!("{} is not UTF-8", path.display());
                     io::Error::new(io::ErrorKind::InvalidInput, what)

@@ -1,10 +1,11 @@
 /** `Call`, through which a running tool reads its inputs. */
 
 import { existsSync, readFileSync, readdirSync, statSync } from "node:fs";
-import { isAbsolute, join, relative, resolve, sep } from "node:path";
+import { isAbsolute, relative, resolve, sep } from "node:path";
 import { getSystemErrorName } from "node:util";
 
 import { messageOf } from "./errors.js";
+import { normal } from "./paths.js";
 import { decode, tagBytes } from "./values.js";
 
 export interface Read {
@@ -84,16 +85,16 @@ export class Call {
 
 /** What the node would answer to a read. */
 export function readLocally(directory: string, kind: string, path: string): Outcome {
-  const full = resolve(directory, path);
   try {
     if (kind === "glob") return { value: glob(directory, path) };
-    const inside = relative(directory, full);
+    const inside = relative(directory, resolve(directory, path));
     if (inside.split(sep)[0] === ".." || isAbsolute(inside)) {
       throw new Error(`${path} is outside of ${directory}`);
     }
+    const full = normal(isAbsolute(path) ? path : directory + sep + path);
     if (kind === "exists") return { value: existsSync(full) };
     if (kind === "file") return { value: tagBytes(readFileSync(full)) };
-    const stat = (name: string) => statSync(join(full, name), { throwIfNoEntry: false });
+    const stat = (name: string) => statSync(full + sep + name, { throwIfNoEntry: false });
     return {
       value: readdirSync(full)
         .map((it) => (stat(it)?.isDirectory() ? `${it}/` : it))
@@ -115,7 +116,7 @@ function glob(directory: string, given: string): string[] {
 
 function* walk(directory: string, prefix: string): Generator<string> {
   try {
-    for (const entry of readdirSync(join(directory, prefix), { withFileTypes: true })) {
+    for (const entry of readdirSync(directory + sep + prefix, { withFileTypes: true })) {
       yield prefix + entry.name;
       if (entry.isDirectory()) yield* walk(directory, `${prefix}${entry.name}/`);
     }

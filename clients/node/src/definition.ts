@@ -1,11 +1,12 @@
 /** A function with its options, and how its calls become requests. */
 
 import { createHash, randomUUID } from "node:crypto";
-import { isAbsolute, resolve } from "node:path";
+import { isAbsolute } from "node:path";
 
 import type { Call } from "./call.js";
 import { messageOf, warnOnce } from "./errors.js";
 import { Identity } from "./identity.js";
+import { normal } from "./paths.js";
 import { Home } from "./project.js";
 import { type Plain, encodePlain, wrap } from "./values.js";
 import { Registry, type Variant, defining } from "./variants.js";
@@ -163,7 +164,7 @@ export function withOptions(definition: Definition, options: Options, isNew = fa
   const { dir, tape, ...rest } = { ...definition.options, ...options };
   const other = {
     ...definition,
-    options: { ...rest, dir: dir && resolve(dir), tape: tape && resolve(tape) },
+    options: { ...rest, dir: dir && normal(dir), tape: tape && normal(tape) },
   };
   const run = defining();
   const { name, variant } = definition;
@@ -239,7 +240,7 @@ function presentKey({ name, key, mutableKey, isShared }: Definition): Plain | nu
 
 export function tapeOf(options: Options): string | undefined {
   const { EVALMESH_TAPE } = process.env;
-  return options.tape ?? (EVALMESH_TAPE ? resolve(EVALMESH_TAPE) : undefined);
+  return options.tape ?? (EVALMESH_TAPE ? normal(EVALMESH_TAPE) : undefined);
 }
 
 export function policyOf(options: Options): string | undefined {

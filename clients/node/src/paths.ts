@@ -1,8 +1,8 @@
 /** The paths that a client gives to the node, which then reads the files itself. */
 
 import { createHash } from "node:crypto";
-import { existsSync, readFileSync, realpathSync, statSync } from "node:fs";
-import { isAbsolute, join, sep } from "node:path";
+import { existsSync, lstatSync, readFileSync, realpathSync, statSync } from "node:fs";
+import { isAbsolute, join, resolve, sep } from "node:path";
 
 import { EvalmeshError, warnOnce } from "./errors.js";
 import { running } from "./variants.js";
@@ -13,6 +13,18 @@ const MOUNTS = "/proc/self/mounts";
 export function absolute(path: string): string {
   if (!path) throw new EvalmeshError("invalid", "a path is empty; the working directory is `.`");
   return isAbsolute(path) ? path : process.cwd() + sep + path;
+}
+
+/** As `resolve`, but a path with `link/..` is left for the system to resolve. */
+export function normal(path: string): string {
+  if (!path.includes("..")) return resolve(path);
+  let found: string = sep;
+  for (const part of absolute(path).split(sep)) {
+    const leavesLink = part === ".." && existsSync(found) && lstatSync(found).isSymbolicLink();
+    if (leavesLink) return absolute(path);
+    found = join(found, part);
+  }
+  return found;
 }
 
 /** What this process finds at its paths. In a container the node may find something else. */

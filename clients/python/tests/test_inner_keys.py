@@ -2,7 +2,9 @@
 
 import contextvars
 import os
+import textwrap
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from support import python
@@ -219,3 +221,35 @@ def test_a_stream_that_stays_on_its_machine_keeps_its_items():
 def test_equal_copies_that_take_turns_on_a_tape_run_once_each():
     turns = "print(sum(it.answer().origin == 'computed' for it in [team(a, a), team(a, a)] * 3))"
     assert python(TEAMS.format("normal", "") + turns) == "2\n"
+
+
+def test_an_outer_tool_runs_while_a_mock_keeps_its_inner_one_from_being_cached():
+    @tool(observed=True)
+    def filled():
+        return textwrap.fill("real")
+
+    @tool(observed=True, version=1, key=None)
+    def outer():
+        return filled()
+
+    assert outer() == "real"
+    with mock.patch("textwrap.fill", return_value="mocked"), pytest.warns(match="a mock of"):
+        assert outer() == "mocked"
+        assert outer.options(policy="replay")() == "real"
+    assert outer.answer().origin != "computed"
+
+
+def test_the_parent_of_a_symlink_is_that_of_its_target():
+    @tool
+    def read(call, path):
+        return call.read_text(path)
+
+    for directory in ("current", "a/x", "b/x"):
+        os.makedirs(directory)
+        Path(directory, "../file").write_text(directory)
+    assert read("current/../file") == "current"
+    os.rmdir("current")
+    for target in ("a/x", "b/x"):
+        os.symlink(target, "current")
+        assert read("current/../file") == read.options(dir="current/..")("file") == target
+        os.remove("current")

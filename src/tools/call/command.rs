@@ -125,6 +125,9 @@ impl Command {
         child.env_remove(crate::node::bucket_calls::BUCKET_KEY_VAR);
         let reason = match self.call.sample.filter(|_| policy != Policy::Disabled) {
             None => "the tool runs for each call".to_owned(),
+            Some(_) if workspace.literal_name(&self.dir)?.split('/').any(|part| part == "..") => {
+                "its directory has `..`, whose meaning a symlink can change".to_owned()
+            }
             #[cfg(all(unix, feature = "cli"))]
             Some(sample) => match observed::run(self, &dir, policy, sample, is_cancelled)? {
                 Ok(ran) => return Ok(ran),

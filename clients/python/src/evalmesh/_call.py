@@ -10,7 +10,7 @@ import typing
 from collections.abc import Callable, Iterator
 from typing import Any, ParamSpec, TypeVar
 
-from . import _runs
+from . import _paths, _runs
 from ._values import tag_bytes, untag
 
 P = ParamSpec("P")
@@ -96,8 +96,9 @@ def read_locally(directory: str, kind: str, path: str) -> dict[str, Any]:
             if path.startswith("/"):
                 raise OSError("a pattern must be relative to the tool's directory")
             return {"value": sorted(_glob(directory, path))}
-        if not os.path.join(full, "").startswith(os.path.join(directory, "")):
+        if not os.path.join(full, "").startswith(os.path.join(os.path.abspath(directory), "")):
             raise OSError(f"{path} is outside of {directory}")
+        full = _paths.normal(os.path.join(directory, path))
         if kind == "exists":
             return {"value": os.path.exists(full)}
         if kind == "list":
@@ -114,7 +115,8 @@ def _glob(directory: str, pattern: str) -> Iterator[str]:
     matches = re.compile(_translate(pattern), re.DOTALL).fullmatch
     prefix = re.split(r"[*?[{\\]", pattern)[0].rpartition("/")[0]
     for parent, directories, files in os.walk(os.path.join(directory, prefix)):
-        paths = (os.path.relpath(os.path.join(parent, it), directory) for it in directories + files)
+        inside = os.path.join(parent, "").removeprefix(os.path.join(directory, ""))
+        paths = (inside + it for it in directories + files)
         yield from filter(matches, (path.replace(os.sep, "/") for path in paths))
 
 

@@ -16,7 +16,7 @@ from collections import abc
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 
-from . import _classes, _codecs, _kinds, _results, _runs, _source, _variants
+from . import _classes, _codecs, _kinds, _paths, _results, _runs, _source, _variants
 from ._call import Call
 from ._errors import Error, warn_once
 from ._identity import Code, Given, HiddenState, Identity
@@ -179,7 +179,7 @@ class Definition:
         if options.get("max_age") == float("inf"):
             del other.options["max_age"]
         for name in options.keys() & {"dir", "tape"}:
-            other.options[name] = os.path.abspath(other.options[name])
+            other.options[name] = _paths.normal(other.options[name])
         other._is_new, run = False, _runs.running()
         code = self.inner.__code__
         site = (code.co_filename, code.co_firstlineno)
@@ -426,7 +426,15 @@ class Definition:
     def _keyed_values(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
         if not kwargs and len(args) == self._plain_count:
             return list(args)
-        bound = self.signature.bind(*args, **kwargs)
+        try:
+            bound = self.signature.bind(*args, **kwargs)
+        except TypeError as error:
+            if not hasattr(self.function, "__wrapped__"):
+                raise
+            raise TypeError(
+                f"{error}; if a decorator changes the arguments of `{self.name}`, put `tool` "
+                "below it"
+            ) from None
         bound.apply_defaults()
         return [bound.arguments[name] for name in self.keyed]
 
@@ -503,7 +511,7 @@ def with_environment(request: dict[str, Any]) -> dict[str, Any]:
     """Adds the tape and the policy of `evalmesh tape`, unless the tool has its own."""
     defaults = {}
     if tape := os.environ.get("EVALMESH_TAPE"):
-        defaults["tape"] = os.path.abspath(tape)
+        defaults["tape"] = _paths.normal(tape)
     if policy := os.environ.get("EVALMESH_TAPE_POLICY"):
         defaults["policy"] = policy
     return defaults | request

@@ -3,7 +3,7 @@
 import dataclasses
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from . import _http, _inputs, _results, _variants
@@ -39,7 +39,17 @@ def variable(name: str, tool: Definition, is_taped: bool) -> str | None:
     if not name.startswith(TOOL_PREFIX):
         return _inputs.value(name, is_taped)
     variants = _variants.visible(name.removeprefix(TOOL_PREFIX), tool.variant)
-    return to_json([with_environment(it) for it in _variants.descriptions(variants, is_taped)])
+    described = [with_environment(it) for it in _variants.descriptions(variants, is_taped)]
+    if not is_taped and not _replays(with_environment(tool.options)):
+        for variant, it in zip(variants, described, strict=False):
+            # A direct call would run it, so no answer may stand for it.
+            if (code := variant.identity.code()) and code.unknown and not _replays(it):
+                it["identity"] += f" with {', '.join(code.unknown)}"
+    return to_json(described)
+
+
+def _replays(settings: Mapping[str, object]) -> bool:
+    return "tape" in settings or settings.get("policy") in ("replay", "once")
 
 
 def describe(

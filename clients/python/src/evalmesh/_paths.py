@@ -15,6 +15,18 @@ def absolute(path: str | os.PathLike[str]) -> str:
     return os.fspath(path) if os.path.isabs(path) else os.path.join(os.getcwd(), path)
 
 
+def normal(path: str | os.PathLike[str]) -> str:
+    """As `abspath`, but a path with `link/..` is left for the system to resolve."""
+    if ".." not in os.fspath(path):
+        return os.path.abspath(path)
+    found = os.sep
+    for part in absolute(path).split(os.sep):
+        if part == ".." and os.path.islink(found):
+            return absolute(path)
+        found = os.path.normpath(os.path.join(found, part))
+    return found
+
+
 def inodes(files: list[str], directories: list[str]) -> dict[str, str]:
     """What this process finds at its paths. In a container the node may find something else."""
     found = dict.fromkeys([*files, *directories, *_mounts_below(directories)], "none")
