@@ -233,8 +233,9 @@ def test_an_outer_tool_runs_while_a_mock_keeps_its_inner_one_from_being_cached()
         return filled()
 
     assert outer() == "real"
-    with mock.patch("textwrap.fill", return_value="mocked"), pytest.warns(match="a mock of"):
-        assert outer() == "mocked"
+    with mock.patch("textwrap.fill", return_value="mocked"):
+        with pytest.warns(match="a mock of"):
+            assert outer() == "mocked"
         assert outer.options(policy="replay")() == "real"
     assert outer.answer().origin != "computed"
 
