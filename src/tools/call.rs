@@ -12,6 +12,7 @@ pub(super) mod direct;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -166,7 +167,7 @@ impl Call {
                 });
             match metadata.await {
                 Ok(_) => Ok(true),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+                Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(false),
                 Err(error) => Err(error),
             }
         })

@@ -24,6 +24,7 @@ mod encoding;
 #[cfg(feature = "cli")]
 pub(crate) mod foreign;
 mod function;
+mod glob;
 mod identity;
 mod items;
 mod lookup;

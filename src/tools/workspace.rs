@@ -11,9 +11,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use globset::GlobBuilder;
 use serde::{Deserialize, Serialize};
-use walkdir::WalkDir;
 
 use crate::id::Digest;
 use crate::memo::contents::file_hash;
@@ -278,27 +276,7 @@ impl Workspace {
 
     /// The sorted names of the files and directories that match a pattern.
     pub(crate) fn glob(&self, pattern: &str) -> io::Result<Vec<String>> {
-        let pattern = pattern.trim_start_matches("./");
-        if pattern.starts_with('/') {
-            let why = "a pattern must be relative to the tool's directory";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
-        }
-        let glob = GlobBuilder::new(pattern).literal_separator(true).build();
-        let glob = glob.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let matcher = glob.compile_matcher();
-        // Walk only the directory that the pattern's literal prefix names.
-        let prefix =
-            pattern.find(['*', '?', '[', '{', '\\']).map_or(pattern, |end| &pattern[..end]);
-        let prefix = prefix.rsplit_once('/').map_or("", |(dir, _)| dir);
-        let mut names = Vec::new();
-        for entry in WalkDir::new(self.root.join(prefix)).min_depth(1) {
-            // A directory that cannot be read counts as empty.
-            let Ok(entry) = entry else { continue };
-            let name = entry.path().strip_prefix(&self.root).ok().and_then(Path::to_str);
-            names.extend(name.filter(|name| matcher.is_match(name)).map(str::to_owned));
-        }
-        names.sort();
-        Ok(names)
+        super::glob::find(&self.root, pattern)
     }
 
     /// Fingerprints the current state of a dependency. Its `RootKind` (unrelated to `self.root`)

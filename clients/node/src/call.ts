@@ -111,14 +111,17 @@ function glob(directory: string, given: string): string[] {
   const pattern = given.replace(/^(\.\/)+/, "");
   const matcher = new RegExp(`^${translate(pattern)}$`, "s");
   const prefix = /^[^*?[{\\]*\//.exec(pattern)?.[0] ?? "";
-  return [...walk(directory, prefix)].filter((path) => matcher.test(path)).sort();
+  return [...walk(directory, prefix, pattern)].filter((path) => matcher.test(path)).sort();
 }
 
-function* walk(directory: string, prefix: string): Generator<string> {
+function* walk(directory: string, prefix: string, pattern: string): Generator<string> {
+  const fixed = pattern.replace(/\*\*.*/s, "");
+  const followsLinks = prefix.split("/").length < fixed.split("/").length;
   try {
     for (const entry of readdirSync(directory + sep + prefix, { withFileTypes: true })) {
       yield prefix + entry.name;
-      if (entry.isDirectory()) yield* walk(directory, `${prefix}${entry.name}/`);
+      const isSearched = followsLinks || (fixed !== pattern && entry.isDirectory());
+      if (isSearched) yield* walk(directory, `${prefix}${entry.name}/`, pattern);
     }
   } catch {
     // A directory that cannot be read counts as empty.

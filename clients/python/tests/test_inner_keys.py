@@ -240,17 +240,14 @@ def test_an_outer_tool_runs_while_a_mock_keeps_its_inner_one_from_being_cached()
     assert outer.answer().origin != "computed"
 
 
-def test_the_parent_of_a_symlink_is_that_of_its_target():
-    @tool
-    def read(call, path):
-        return call.read_text(path)
+KEYWORDS = """
+@evalmesh.tool(observed=True, version=1)
+def translate(*, {0}, {1}): return source
 
-    for directory in ("current", "a/x", "b/x"):
-        os.makedirs(directory)
-        Path(directory, "../file").write_text(directory)
-    assert read("current/../file") == "current"
-    os.rmdir("current")
-    for target in ("a/x", "b/x"):
-        os.symlink(target, "current")
-        assert read("current/../file") == read.options(dir="current/..")("file") == target
-        os.remove("current")
+print(translate({0}="first", {1}="second"))
+"""
+
+
+def test_reordered_keywords_do_not_find_the_answer_of_another_call():
+    assert python(KEYWORDS.format("source", "target")) == "first\n"
+    assert python(KEYWORDS.format("target", "source")) == "second\n"

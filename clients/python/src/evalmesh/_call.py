@@ -114,10 +114,14 @@ def _glob(directory: str, pattern: str) -> Iterator[str]:
     pattern = re.sub(r"^(\./)+", "", pattern)
     matches = re.compile(_translate(pattern), re.DOTALL).fullmatch
     prefix = re.split(r"[*?[{\\]", pattern)[0].rpartition("/")[0]
-    for parent, directories, files in os.walk(os.path.join(directory, prefix)):
+    fixed, is_recursive, _ = pattern.partition("**")
+    for parent, directories, files in os.walk(os.path.join(directory, prefix), followlinks=True):
         inside = os.path.join(parent, "").removeprefix(os.path.join(directory, ""))
         paths = (inside + it for it in directories + files)
         yield from filter(matches, (path.replace(os.sep, "/") for path in paths))
+        if inside.count(os.sep) >= fixed.count("/"):
+            real = (it for it in directories if not os.path.islink(os.path.join(parent, it)))
+            directories[:] = list(real) if is_recursive else []
 
 
 def _translate(pattern: str) -> str:

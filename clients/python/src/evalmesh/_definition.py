@@ -28,6 +28,7 @@ Policy = Literal["normal", "read-only", "write-only", "disabled", "replay", "onc
 NO_KEY: Any = ...
 _CLASSES = ("pure", "observed", "volatile", "effectful")
 _DECIMAL_DEFAULTS = (28, decimal.ROUND_HALF_EVEN)
+_KEYWORD_ONLY = inspect.Parameter.KEYWORD_ONLY
 _STREAMS = (abc.Iterator, abc.Iterable, abc.AsyncIterator, abc.AsyncIterable)
 
 
@@ -129,6 +130,10 @@ class Definition:
         self.identity = Identity(
             function, inner, given, self.signature, self.keyed, key if has_keys else None
         )
+        # Arguments count by position, but no caller notices the order of these.
+        keywords = [it for it in self.keyed if self.signature.parameters[it].kind is _KEYWORD_ONLY]
+        has_order = version is not None and not given.keeps_keys and keywords != sorted(keywords)
+        self._keywords = keywords if has_order else []
         self._former_keys = [encode(key, not self.is_shared, no_note)] if has_keys else []
         if self.identity.has_namesake():
             warn_once(
@@ -263,6 +268,9 @@ class Definition:
             self._warn_of_numbered_enums(objects)
         if self._may_shift and self.identity.given.is_memoised:
             self._check_positions(body, args, kwargs)
+        # The entries of version 0.1 on a tape do not say which order they had.
+        if self._keywords and not is_taped:
+            body["keys"] = [*body["keys"], {"@keywords": self._keywords}]
         if self._fillable:
             self._add_omitted(body, args, kwargs)
         if objects and self.identity.given.is_memoised:

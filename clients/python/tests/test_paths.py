@@ -1,0 +1,52 @@
+"""The paths of a `Call` mean what they mean to the system."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from evalmesh import tool
+from evalmesh._call import read_locally
+
+pytestmark = pytest.mark.usefixtures("node")
+
+
+def test_the_parent_of_a_symlink_is_that_of_its_target():
+    @tool
+    def read(call, path):
+        return call.read_text(path)
+
+    for directory in ("current", "a/x", "b/x"):
+        os.makedirs(directory)
+        Path(directory, "../file").write_text(directory)
+    assert read("current/../file") == "current"
+    os.rmdir("current")
+    for target in ("a/x", "b/x"):
+        os.symlink(target, "current")
+        assert read("current/../file") == read.options(dir="current/..")("file") == target
+        os.remove("current")
+
+
+@pytest.mark.parametrize(
+    ("kind", "path", "expected"),
+    [
+        ("glob", "links/*/*.md", ["links/a/x.md"]),
+        ("glob", "l*/?/**/*.md", ["links/a/x.md"]),
+        ("glob", "{real,links/a}/*.md", ["links/a/x.md", "real/x.md"]),
+        ("glob", "**/*.md", ["real/x.md"]),
+        ("glob", "links/a/../r*", ["links/a/../real"]),
+        ("glob", "real{,.old}", ["real"]),
+        ("exists", "real/x.md/below", False),
+    ],
+)
+def test_the_node_and_the_client_find_the_same(kind, path, expected):
+    @tool
+    def find(call, kind, path):
+        return call.glob(path) if kind == "glob" else call.exists(path)
+
+    os.mkdir("real")
+    os.mkdir("links")
+    Path("real/x.md").touch()
+    os.symlink("../real", "links/a")
+    os.symlink("..", "real/circle")
+    assert find(kind, path) == read_locally(os.getcwd(), kind, path)["value"] == expected
