@@ -159,6 +159,8 @@ impl Call {
     /// Whether there is a file or directory at a path.
     pub fn exists(&self, path: impl AsRef<Path>) -> impl Future<Output = io::Result<bool>> {
         self.counted(async move {
+            let wants_directory =
+                ["/", "/."].iter().any(|end| path.as_ref().to_string_lossy().ends_with(end));
             let read = |path: &Path| fs::metadata(path);
             let metadata =
                 self.tracked_read(RootKind::Type, path.as_ref(), read, |result| match result {
@@ -166,7 +168,7 @@ impl Call {
                     Err(error) => fingerprint::of_type(Err(error.kind().into())),
                 });
             match metadata.await {
-                Ok(_) => Ok(true),
+                Ok(found) => Ok(found.is_dir() || !wants_directory),
                 Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(false),
                 Err(error) => Err(error),
             }
