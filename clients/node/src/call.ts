@@ -92,7 +92,7 @@ export function readLocally(directory: string, kind: string, path: string): Outc
       throw new Error(`${path} is outside of ${directory}`);
     }
     const full = normal(isAbsolute(path) ? path : directory + sep + path);
-    if (kind === "exists") return { value: existsSync(full) };
+    if (kind === "exists") return { value: existsSync(/\/\.?$/.test(path) ? full + sep : full) };
     if (kind === "file") return { value: tagBytes(readFileSync(full)) };
     const stat = (name: string) => statSync(full + sep + name, { throwIfNoEntry: false });
     return {

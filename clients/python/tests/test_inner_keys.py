@@ -2,6 +2,8 @@
 
 import contextvars
 import os
+import subprocess
+import sys
 import textwrap
 from pathlib import Path
 from unittest import mock
@@ -251,3 +253,44 @@ print(translate({0}="first", {1}="second"))
 def test_reordered_keywords_do_not_find_the_answer_of_another_call():
     assert python(KEYWORDS.format("source", "target")) == "first\n"
     assert python(KEYWORDS.format("target", "source")) == "second\n"
+
+
+def test_long_keys_and_defaults_and_odd_variables_leave_an_outer_tool_cached(monkeypatch):
+    @tool(observed=True, version=1, key=bytes(100_000))
+    def signed(call, manual="x" * 300_000):
+        return ascii(call.env("AUTHOR"))
+
+    @tool(observed=True, version=1, key=None)
+    def outer():
+        return signed()
+
+    for author in map(os.fsdecode, (b"Jos\xe9", b"Jos\xe8")):
+        monkeypatch.setenv("AUTHOR", author)
+        assert outer() == ascii(author)
+        assert outer.answer().origin != "computed"
+
+
+BOXED = """
+import evalmesh, pydantic, typing
+T = typing.TypeVar("T")
+class Item(pydantic.BaseModel): size: int = {}
+class Box(pydantic.BaseModel, typing.Generic[T]): item: T
+
+@evalmesh.tool(pure=True)
+def size(box): return box.item.size
+
+@evalmesh.tool(observed=True, version=1)
+def outer():
+    print("ran")
+    return size(Box[Item](item=dict()))
+
+print(outer())
+"""
+
+
+def test_a_generic_class_of_a_script_is_found_when_that_is_imported():
+    for size in (1, 22):
+        Path("boxed.py").write_text(BOXED.format(size))
+        for start, expected in ((["boxed.py"], "ran\n"), (["-c", "import boxed"], "")):
+            printed = subprocess.check_output([sys.executable, *start], text=True)
+            assert printed == f"{expected}{size}\n"

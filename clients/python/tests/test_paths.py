@@ -36,6 +36,8 @@ def test_the_parent_of_a_symlink_is_that_of_its_target():
         ("glob", "**/*.md", ["real/x.md"]),
         ("glob", "links/a/../r*", ["links/a/../real"]),
         ("glob", "real{,.old}", ["real"]),
+        ("exists", "real/", True),
+        ("exists", "real/x.md/", False),
         ("exists", "real/x.md/below", False),
     ],
 )

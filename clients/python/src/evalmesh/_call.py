@@ -56,7 +56,7 @@ class Call:
     def env(self, name: str) -> str | None:
         """An environment variable of this process."""
         value = os.environ.get(name)
-        self._track({"kind": "env", "name": name, "value": value})
+        self._track({"kind": "env", "name": name, "value": sendable(value)})
         return value
 
     def now(self) -> float:
@@ -88,6 +88,11 @@ class Call:
         return untag(outcome["value"])
 
 
+def sendable(value: str | None) -> str | None:
+    """What stands for the value of a variable, which need not be UTF-8. No real one has a NUL."""
+    return f"\0{value!a}" if value and re.search("[\ud800-\udfff]", value) else value
+
+
 def read_locally(directory: str, kind: str, path: str) -> dict[str, Any]:
     """What the node would answer to a read."""
     full = os.path.abspath(os.path.join(directory, path))
@@ -100,7 +105,7 @@ def read_locally(directory: str, kind: str, path: str) -> dict[str, Any]:
             raise OSError(f"{path} is outside of {directory}")
         full = _paths.normal(os.path.join(directory, path))
         if kind == "exists":
-            return {"value": os.path.exists(full)}
+            return {"value": os.path.exists(full + "/" * path.endswith(("/", "/.")))}
         if kind == "list":
             with os.scandir(full) as entries:
                 return {"value": sorted(it.name + "/" * it.is_dir() for it in entries)}

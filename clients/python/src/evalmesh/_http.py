@@ -258,6 +258,9 @@ async def post(address: Address, path: str, body: Body, blocking: bool) -> Conne
         attachments.append(data)
         return {"$attached": len(attachments) - 1}
 
+    if not isinstance(body, str) and body.get("keys"):
+        # The node takes no attachments in keys.
+        body = body | {"keys": json.loads(to_json(body["keys"]))}
     text = (
         body if isinstance(body, str) else json.dumps(body, separators=(",", ":"), default=attach)
     )

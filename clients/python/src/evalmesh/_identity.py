@@ -172,7 +172,7 @@ class Identity:
                 # A call that uses such a default is refused.
                 with contextlib.suppress(TypeError, RecursionError):
                     default = encode(parameter.default, True, HiddenState(self, is_taped).digest)
-                    implied.append(f" {name}={to_json(in_order(default))}")
+                    implied.append(f" {name}={_digest(default)}")
         return self.text(is_taped) + "".join(implied)
 
     def has_changed_key(self) -> bool:
@@ -250,7 +250,7 @@ class Identity:
         """What tells a class from others of its name, if its code does not."""
         module = sys.modules.get(kind.__module__)
         if self.home.has_class(kind):
-            return _module_name(kind.__module__, vars(module) if module else {})
+            return module_name(kind.__module__, vars(module) if module else {})
         # Libraries move their classes between modules.
         package = kind.__module__.partition(".")[0]
         return "" if package in sys.stdlib_module_names else package
@@ -380,11 +380,11 @@ def _is_declared(kind: type) -> bool:
 
 
 def _path(function: Any) -> str:
-    module = _module_name(function.__module__, function.__globals__)
+    module = module_name(function.__module__, function.__globals__)
     return f"python:{module}.{function.__qualname__}"
 
 
-def _module_name(module: str, names: dict[str, Any]) -> str:
+def module_name(module: str, names: dict[str, Any]) -> str:
     """A script has the name under which it would be imported."""
     if module in ("__main__", "__mp_main__"):
         script = os.path.splitext(os.path.basename(names.get("__file__", "__main__")))[0]

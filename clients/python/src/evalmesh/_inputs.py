@@ -7,9 +7,10 @@ import decimal
 import hashlib
 import os
 import sys
-from typing import Any
+from typing import Any, get_origin
 
-from ._identity import Code, follow_local
+from ._call import sendable
+from ._identity import Code, follow_local, module_name
 from ._project import Home
 from ._walk import Walk, Way
 
@@ -35,17 +36,36 @@ def value(name: str, is_taped: bool) -> str | None:
     if name.startswith(MODULE):
         return _module(name.removeprefix(MODULE))
     if not name.startswith(_CLASS):
-        return os.environ.get(name)
+        return sendable(os.environ.get(name))
     if not (kind := _class_named(name)):
         return None
-    code = _code(kind)
-    return None if code.unknown and not is_taped else code.text(is_taped)
+    # A script that is also imported has each class twice.
+    twin = _class_named(name.replace(f"{_CLASS}{_imported_as('__main__')}:", f"{_CLASS}__main__:"))
+    codes = [_code(it) for it in {kind, twin or kind}]
+    if not is_taped and any(it.unknown for it in codes):
+        return None
+    return " ".join(sorted({it.text(is_taped) for it in codes}))
 
 
 def name_of(kind: type) -> str | None:
     """The variable for the code of a class, if a lookup can find the class by its name."""
-    name = f"{_CLASS}{kind.__module__}:{kind.__qualname__}"
-    return name if _class_named(name) is kind else None
+    modules = (_imported_as(kind.__module__), kind.__module__)
+    names = (f"{_CLASS}{module}:{kind.__qualname__}" for module in modules)
+    return next((it for it in names if _class_named(it) is kind), None)
+
+
+def parts(kind: type, home: Home) -> list[type]:
+    """The class itself, or those of which pydantic has made one such as `Box[Item]`."""
+    generic = vars(kind).get("__pydantic_generic_metadata__", {})
+    are_classes = all(isinstance(it, type) and not get_origin(it) for it in generic.get("args", ()))
+    if not generic.get("origin") or not are_classes or name_of(kind):
+        return [kind]
+    own = [it for it in generic["args"] if home.has_class(it)]
+    return [generic["origin"], *(part for it in own for part in parts(it, home))]
+
+
+def _imported_as(module: str) -> str:
+    return module_name(module, getattr(sys.modules.get(module), "__dict__", {}))
 
 
 def _module(path: str) -> str:
@@ -61,6 +81,8 @@ def _module(path: str) -> str:
 def _class_named(name: str) -> type | None:
     module, _, path = name.removeprefix(_CLASS).partition(":")
     found: Any = sys.modules.get(module)
+    if found is None and module == _imported_as("__main__"):
+        found = sys.modules.get("__main__")
     for part in path.split("."):
         found = getattr(found, "__dict__", {}).get(part)
     return found if isinstance(found, type) and found.__module__ in sys.modules else None

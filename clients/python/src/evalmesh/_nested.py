@@ -90,7 +90,7 @@ def implied_variables(
     # The path of the checkout is not in the outer tool's key.
     if root and _results.mentions([asked.body["arguments"], inner.derived_dir()], root):
         names.append(_inputs.CHECKOUT + outer.name)
-    for kind in asked.classes:
+    for kind in (part for it in asked.classes for part in _inputs.parts(it, inner.identity.home)):
         if name := _inputs.name_of(kind):
             names.append(name)
             if kind.__module__ in list(sys.modules)[modules:]:
