@@ -13,7 +13,7 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::io::ErrorKind::{NotADirectory, NotFound};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -138,10 +138,19 @@ impl Call {
     /// The sorted names in a directory. Those of subdirectories end with a slash.
     pub fn list(&self, dir: impl AsRef<Path>) -> impl Future<Output = io::Result<Vec<String>>> {
         self.counted(async move {
-            self.tracked_read(RootKind::Directory, dir.as_ref(), workspace::list, |listed| {
-                fingerprint::of_names(listed.as_deref())
-            })
-            .await
+            let listed =
+                self.tracked_read(RootKind::Directory, dir.as_ref(), workspace::list, |it| {
+                    fingerprint::of_names(it.as_deref())
+                });
+            let listed = listed.await;
+            if let Err(kind @ (NotFound | NotADirectory)) = listed.as_ref().map_err(io::Error::kind)
+            {
+                // The two errors have one fingerprint, which tapes need to stay.
+                let path: PathBuf = dir.as_ref().components().collect();
+                let is_explained = self.exists(path).await? == (kind == NotADirectory);
+                self.tracked().is_volatile |= !is_explained;
+            }
+            listed
         })
     }
 

@@ -52,3 +52,17 @@ def test_the_node_and_the_client_find_the_same(kind, path, expected):
     os.symlink("../real", "links/a")
     os.symlink("..", "real/circle")
     assert find(kind, path) == read_locally(os.getcwd(), kind, path)["value"] == expected
+
+
+def test_a_listing_that_has_failed_tells_a_file_from_nothing():
+    @tool
+    def failure(call):
+        try:
+            return call.list("notes")
+        except OSError as error:
+            return type(error).__name__
+
+    for expected in ("FileNotFoundError", "NotADirectoryError"):
+        assert failure() == expected
+        assert failure.answer().origin != "computed"
+        Path("notes").touch()
