@@ -58,7 +58,7 @@ export class Call {
 
   /** An environment variable of this process. */
   env(name: string): string | undefined {
-    const value = process.env[name];
+    const value = Object.hasOwn(process.env, name) ? process.env[name] : undefined;
     void this.#track({ kind: "env", name, value: value ?? null });
     return value;
   }

@@ -61,7 +61,9 @@ export function variable(name: string, tool: Definition, isTaped: boolean): stri
   if (name === JAVASCRIPT) return "yes";
   if (name.startsWith(CHECKOUT)) return checkouts(name.slice(CHECKOUT.length), tool);
   if (name.startsWith(MODULE)) return moduleFingerprint(name.slice(MODULE.length));
-  if (!name.startsWith(TOOL_PREFIX)) return process.env[name] ?? null;
+  if (!name.startsWith(TOOL_PREFIX)) {
+    return Object.hasOwn(process.env, name) ? (process.env[name] ?? null) : null;
+  }
   const found = registry.visible(name.slice(TOOL_PREFIX.length), tool.variant);
   const descriptions = found.map((it) => description(it, isTaped));
   return listed(found, descriptions, isTaped);

@@ -282,7 +282,7 @@ def size(box): return box.item.size
 @evalmesh.tool(observed=True, version=1)
 def outer():
     print("ran")
-    return size(Box[Item](item=dict()))
+    return size(Box[Item | list[str] | None](item=dict()))
 
 print(outer())
 """
@@ -294,3 +294,40 @@ def test_a_generic_class_of_a_script_is_found_when_that_is_imported():
         for start, expected in ((["boxed.py"], "ran\n"), (["-c", "import boxed"], "")):
             printed = subprocess.check_output([sys.executable, *start], text=True)
             assert printed == f"{expected}{size}\n"
+
+
+HIDDEN = """
+import collections, os, pydantic
+class Tax:
+    def rate(self): return {}
+def fee(): return {}
+class Order(pydantic.BaseModel):
+    _tax = pydantic.PrivateAttr()
+
+@evalmesh.tool(pure=True)
+def total(order, fees): return order._tax.rate() + fees.default_factory()
+
+@evalmesh.tool(observed=True, version=1)
+def model(table=dict.fromkeys({!r}), *, {}): return os.getpid()
+
+@evalmesh.tool(observed=True, version=1)
+def outer():
+    print("ran", end=" ")
+    order = Order()
+    order._tax = Tax()
+    return total(order, collections.defaultdict(fee)), model(a=1, b=2)
+
+amount, said = outer()
+print(amount, said == model(a=1, b=2))
+"""
+
+
+def test_an_outer_tool_follows_hidden_code_and_keywords_but_not_the_order_of_a_default():
+    for *edit, expected in [
+        (1, 10, "xy", "a, b", "ran 11"),
+        (1, 10, "yx", "a, b", "11"),
+        (2, 10, "xy", "a, b", "ran 12"),
+        (2, 20, "xy", "a, b", "ran 22"),
+        (2, 20, "xy", "b, a", "ran 22"),
+    ]:
+        assert python(HIDDEN.format(*edit)) == f"{expected} True\n"

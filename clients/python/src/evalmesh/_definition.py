@@ -28,7 +28,6 @@ Policy = Literal["normal", "read-only", "write-only", "disabled", "replay", "onc
 NO_KEY: Any = ...
 _CLASSES = ("pure", "observed", "volatile", "effectful")
 _DECIMAL_DEFAULTS = (28, decimal.ROUND_HALF_EVEN)
-_KEYWORD_ONLY = inspect.Parameter.KEYWORD_ONLY
 _STREAMS = (abc.Iterator, abc.Iterable, abc.AsyncIterator, abc.AsyncIterable)
 
 
@@ -72,6 +71,8 @@ class Request(NamedTuple):
     """The classes of arguments whose code is in the key."""
     has_decimals: bool
     """Whether the context of `decimal` is in the key."""
+    state: HiddenState | None
+    """What the arguments hide, which may be code too."""
 
 
 class Misfit(Error):
@@ -130,10 +131,6 @@ class Definition:
         self.identity = Identity(
             function, inner, given, self.signature, self.keyed, key if has_keys else None
         )
-        # Arguments count by position, but no caller notices the order of these.
-        keywords = [it for it in self.keyed if self.signature.parameters[it].kind is _KEYWORD_ONLY]
-        has_order = version is not None and not given.keeps_keys and keywords != sorted(keywords)
-        self._keywords = keywords if has_order else []
         self._former_keys = [encode(key, not self.is_shared, no_note)] if has_keys else []
         if self.identity.has_namesake():
             warn_once(
@@ -269,14 +266,15 @@ class Definition:
         if self._may_shift and self.identity.given.is_memoised:
             self._check_positions(body, args, kwargs)
         # The entries of version 0.1 on a tape do not say which order they had.
-        if self._keywords and not is_taped:
-            body["keys"] = [*body["keys"], {"@keywords": self._keywords}]
+        if self.identity.keywords and not is_taped:
+            body["keys"] = [*body["keys"], {"@keywords": self.identity.keywords}]
         if self._fillable:
             self._add_omitted(body, args, kwargs)
+        state = None
         if objects and self.identity.given.is_memoised:
-            self._add_hidden_state(body, values, objects, classes, is_taped)
+            state = self._add_hidden_state(body, values, objects, classes, is_taped)
         root = self.identity.home.root if any(it.has_root for it in codes) else None
-        return Request(body, root, list(classes), has_decimals)
+        return Request(body, root, list(classes), has_decimals, state)
 
     def _check_code(self, body: dict[str, Any], codes: list[Code], is_taped: bool) -> None:
         unfollowed = [name for it in codes for name in it.unfollowed]
@@ -399,7 +397,7 @@ class Definition:
         objects: list[Any],
         walked: dict[type, Code],
         is_taped: bool,
-    ) -> None:
+    ) -> HiddenState | None:
         """It is a key and no argument, so that a tape does not show it."""
         # Arguments have only the names of their classes.
         kinds = set() if self.is_shared else {*map(type, objects)}
@@ -410,7 +408,7 @@ class Definition:
             body["keys"] = [*body["keys"], {"@modules": sorted(named)}]
         has_namesakes = len({it.__qualname__ for it in modules}) < len(modules)
         if not has_namesakes and not any(map(hidden, objects)):
-            return
+            return None
         state = HiddenState(self.identity, is_taped)
 
         def note(value: Any) -> str:
@@ -425,6 +423,7 @@ class Definition:
                 "or `key=None` if that does not affect its answers, or use "
                 "`evalmesh.register_type`",
             )
+        return state
 
     def _disable(self, body: dict[str, Any], reason: str) -> None:
         warn_once(f"the tool `{self.name}` is not cached, because {reason}")

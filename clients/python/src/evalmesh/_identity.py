@@ -4,6 +4,7 @@ import contextlib
 import enum
 import hashlib
 import inspect
+import json
 import os
 import sys
 import types
@@ -78,6 +79,11 @@ class Identity:
         """`key` is `None` if the tool has none."""
         self._function, self._inner, self.given = function, inner, given
         self._signature, self._keyed = signature, keyed
+        kinds = {name: it.kind for name, it in signature.parameters.items()}
+        keywords = [it for it in keyed if kinds[it] is inspect.Parameter.KEYWORD_ONLY]
+        has_order = given.version is not None and not given.keeps_keys
+        self.keywords = keywords if has_order and keywords != sorted(keywords) else []
+        """Arguments count by position, but no caller notices the order of these parameters."""
         self.base = _path(inner) if given.identity is None else given.identity
         self.home = Home(inner.__globals__)
         self.parts = ""
@@ -172,7 +178,11 @@ class Identity:
                 # A call that uses such a default is refused.
                 with contextlib.suppress(TypeError, RecursionError):
                     default = encode(parameter.default, True, HiddenState(self, is_taped).digest)
-                    implied.append(f" {name}={_digest(default)}")
+                    # The order of a dictionary does not count in an argument.
+                    text = json.dumps(json.loads(to_json(in_order(default))), sort_keys=True)
+                    implied.append(f" {name}={_digest(text)}")
+        if self.keywords and not is_taped:
+            implied.append(f" in the order {self.keywords}")
         return self.text(is_taped) + "".join(implied)
 
     def has_changed_key(self) -> bool:
@@ -280,6 +290,7 @@ class HiddenState:
         self._home, self._given = identity.home, identity.given
         self.unknown: list[str] = []
         """The names of what it had to leave out."""
+        self._followed: dict[int, Any] = {}
         self._texts: Texts | None = None
         # The objects of a long list often have the same state. It is kept, so that ids stay unique.
         self._known: dict[object, tuple[str, object]] = {}
@@ -315,7 +326,19 @@ class HiddenState:
             name = kind.__qualname__
             self._known[same] = walk.digest([(state, Way(name, by_content=True))]), state
             self.unknown += [it for it in walk.unfollowed if it.startswith(f"{name}.")]
+            self._followed |= {id(it): it for it in walk.followed}
         return self._known[same][0]
+
+    def code(self) -> tuple[list[type], list[types.FunctionType]]:
+        """The project's classes in the digests, and its functions that these do not reach."""
+        if not self._followed or self._given.version is not None:
+            return [], []
+        found, walk = self._followed.values(), Walk(self._home, texts=self._texts)
+        classes = [it for it in found if isinstance(it, type) and self._home.has_class(it)]
+        walk.digest((it, Way("")) for it in classes)
+        reached = {*map(id, walk.followed)}
+        others = (it for it in found if inspect.isfunction(it) and id(it) not in reached)
+        return classes, [it for it in others if self._home.has(it.__globals__)]
 
 
 def follow_local(walk: Walk) -> tuple[str, list[str]]:

@@ -7,7 +7,8 @@ import decimal
 import hashlib
 import os
 import sys
-from typing import Any, get_origin
+import types
+from typing import Any, Union, get_args, get_origin
 
 from ._call import sendable
 from ._identity import Code, follow_local, module_name
@@ -21,9 +22,10 @@ CHECKOUT = "the checkout of "
 DECIMALS = "the precision and rounding of decimals"
 # Stands for the content of a wasm module, whose path follows.
 MODULE = "the module "
-# Stands for the code of a class, such as that of an argument of a nested call.
+# Stands for the code of a class or function, as in an argument of a nested call.
 _CLASS = "the class "
-_walked: dict[type, Code] = {}
+Named = type | types.FunctionType
+_walked: dict[Named, Code] = {}
 
 
 def value(name: str, is_taped: bool) -> str | None:
@@ -47,8 +49,8 @@ def value(name: str, is_taped: bool) -> str | None:
     return " ".join(sorted({it.text(is_taped) for it in codes}))
 
 
-def name_of(kind: type) -> str | None:
-    """The variable for the code of a class, if a lookup can find the class by its name."""
+def name_of(kind: Named) -> str | None:
+    """The variable for the code of a class or function, if a lookup can find that by its name."""
     modules = (_imported_as(kind.__module__), kind.__module__)
     names = (f"{_CLASS}{module}:{kind.__qualname__}" for module in modules)
     return next((it for it in names if _class_named(it) is kind), None)
@@ -57,11 +59,18 @@ def name_of(kind: type) -> str | None:
 def parts(kind: type, home: Home) -> list[type]:
     """The class itself, or those of which pydantic has made one such as `Box[Item]`."""
     generic = vars(kind).get("__pydantic_generic_metadata__", {})
-    are_classes = all(isinstance(it, type) and not get_origin(it) for it in generic.get("args", ()))
-    if not generic.get("origin") or not are_classes or name_of(kind):
+    given = [leaf for it in generic.get("args", ()) for leaf in _leaves(it)]
+    if not generic.get("origin") or not all(isinstance(it, type) for it in given) or name_of(kind):
         return [kind]
-    own = [it for it in generic["args"] if home.has_class(it)]
+    own = [it for it in given if home.has_class(it)]
     return [generic["origin"], *(part for it in own for part in parts(it, home))]
+
+
+def _leaves(hint: Any) -> list[Any]:
+    if (origin := get_origin(hint)) is None:
+        return [] if hint is ... else [hint]
+    own = [] if origin is Union else [origin]
+    return own + [leaf for it in get_args(hint) for leaf in _leaves(it)]
 
 
 def _imported_as(module: str) -> str:
@@ -78,17 +87,17 @@ def _module(path: str) -> str:
         return "unreadable"
 
 
-def _class_named(name: str) -> type | None:
+def _class_named(name: str) -> Named | None:
     module, _, path = name.removeprefix(_CLASS).partition(":")
     found: Any = sys.modules.get(module)
     if found is None and module == _imported_as("__main__"):
         found = sys.modules.get("__main__")
     for part in path.split("."):
         found = getattr(found, "__dict__", {}).get(part)
-    return found if isinstance(found, type) and found.__module__ in sys.modules else None
+    return found if isinstance(found, Named) and found.__module__ in sys.modules else None
 
 
-def _code(kind: type) -> Code:
+def _code(kind: Named) -> Code:
     code = _walked.get(kind)
     if code is None or not code.bindings.hold():
         walk = Walk(Home(vars(sys.modules[kind.__module__])), True)

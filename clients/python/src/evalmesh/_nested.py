@@ -17,8 +17,8 @@ _UNKNOWN = (
     "relative `dir`"
 )
 _LOCAL_CLASS = (
-    "with an instance of a class that is defined in a function, so its answer is not reused; "
-    "define the class at the top of a module"
+    "with code that no lookup can find by its name, such as a class that is defined in a function, "
+    "so its answer is not reused; define it at the top of a module, under its own name"
 )
 _LATE_CLASS = (
     "with an instance of a class that is imported while it runs, so a new process does not reuse "
@@ -90,7 +90,16 @@ def implied_variables(
     # The path of the checkout is not in the outer tool's key.
     if root and _results.mentions([asked.body["arguments"], inner.derived_dir()], root):
         names.append(_inputs.CHECKOUT + outer.name)
-    for kind in (part for it in asked.classes for part in _inputs.parts(it, inner.identity.home)):
+    classes, functions = asked.state.code() if asked.state else ([], [])
+    home, inside = inner.identity.home, f"{outer.inner.__qualname__}.<locals>."
+    # A function such as `lambda: 0` in the outer tool is only a part of its code.
+    code: list[_inputs.Named] = [
+        it
+        for it in functions
+        if it.__closure__ or it.__code__.co_names or not it.__qualname__.startswith(inside)
+    ]
+    code += [part for it in asked.classes + classes for part in _inputs.parts(it, home)]
+    for kind in code:
         if name := _inputs.name_of(kind):
             names.append(name)
             if kind.__module__ in list(sys.modules)[modules:]:

@@ -77,6 +77,8 @@ class Walk:
         """The names of the local values that no digest stands for, such as mocks."""
         self.has_decimals = self.has_draws = False
         """Whether the code uses the context of `decimal`, and the state of `random`."""
+        self.followed: list[Any] = []
+        """The classes, functions and modules whose code the last digest has."""
         self.enums: dict[type, None] = {}
         # The globals that the code has used, and the texts that were looked up in them.
         self._scopes: dict[int, dict[str, Any]] = {}
@@ -109,6 +111,7 @@ class Walk:
             while self._pending or self._last:
                 self._is_quiet |= not self._pending
                 texts.append((self._pending or self._last).popleft()())
+            self.followed = [it for _, it in self._numbers.values()]
             self._numbers.clear()
             self._hints.clear()
             is_complete = not self._optional & self.mentioned
