@@ -12,6 +12,7 @@ import pytest
 from support import python
 
 from evalmesh import tool
+from evalmesh._argument_code import is_part_of
 
 pytestmark = pytest.mark.usefixtures("node")
 
@@ -297,9 +298,10 @@ def test_a_generic_class_of_a_script_is_found_when_that_is_imported():
 
 
 HIDDEN = """
-import collections, os, pydantic
+import collections, functools, os, pydantic
 class Tax:
     def rate(self): return {}
+@functools.cache
 def fee(): return {}
 class Order(pydantic.BaseModel):
     _tax = pydantic.PrivateAttr()
@@ -331,3 +333,36 @@ def test_an_outer_tool_follows_hidden_code_and_keywords_but_not_the_order_of_a_d
         (2, 20, "xy", "b, a", "ran 22"),
     ]:
         assert python(HIDDEN.format(*edit)) == f"{expected} True\n"
+
+
+KIT = """
+import dataclasses, evalmesh
+@dataclasses.dataclass
+class Prompt:
+    def render(self): return {!r}
+@evalmesh.tool(pure=True)
+def render(prompt): return prompt.render()
+"""
+KIT_USER = """
+import sys
+sys.path.append("site-packages")
+import kit
+class Mine(kit.Prompt): pass
+@evalmesh.tool
+def outer(): return kit.render(Mine())
+print(outer(), outer.answer().origin != "computed")
+"""
+
+
+def test_an_argument_has_the_code_that_the_inner_tool_sees_in_it():
+    os.mkdir("site-packages")
+    for text in ("old", "newer"):
+        Path("site-packages/kit.py").write_text(KIT.format(text))
+        assert python(KIT_USER) == f"{text} True\n"
+
+
+def test_only_a_closed_lambda_is_a_part_of_its_function():
+    def outer():
+        return lambda it: len(it.strip()), lambda it: [KIT for _ in it], lambda it=KIT: it
+
+    assert [is_part_of(it, outer) for it in outer()] == [True, False, False]

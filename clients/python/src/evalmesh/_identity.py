@@ -330,15 +330,24 @@ class HiddenState:
         return self._known[same][0]
 
     def code(self) -> tuple[list[type], list[types.FunctionType]]:
-        """The project's classes in the digests, and its functions that these do not reach."""
-        if not self._followed or self._given.version is not None:
-            return [], []
-        found, walk = self._followed.values(), Walk(self._home, texts=self._texts)
-        classes = [it for it in found if isinstance(it, type) and self._home.has_class(it)]
-        walk.digest((it, Way("")) for it in classes)
-        reached = {*map(id, walk.followed)}
-        others = (it for it in found if inspect.isfunction(it) and id(it) not in reached)
-        return classes, [it for it in others if self._home.has(it.__globals__)]
+        """The project's classes and functions in the digests, less those that others reach."""
+        classes: list[type] = []
+        functions: list[types.FunctionType] = []
+        reached: set[int] = set()
+        followed = self._followed.values() if self._given.version is None else ()
+        for found in sorted(followed, key=lambda it: not isinstance(it, type)):
+            if id(found) in reached:
+                continue
+            if isinstance(found, type):
+                classes.append(found)
+            elif inspect.isfunction(found) and self._home.has(found.__globals__):
+                functions.append(found)
+            else:
+                continue
+            walk = Walk(self._home, texts=self._texts)
+            walk.digest([(found, Way(""))])
+            reached.update(map(id, walk.followed))
+        return classes, functions
 
 
 def follow_local(walk: Walk) -> tuple[str, list[str]]:

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from . import _http, _inputs, _results, _variants
+from . import _argument_code, _http, _inputs, _results, _variants
 from ._definition import Definition, Request, with_environment
 from ._runs import Run
 from ._values import to_json
@@ -91,20 +91,19 @@ def implied_variables(
     if root and _results.mentions([asked.body["arguments"], inner.derived_dir()], root):
         names.append(_inputs.CHECKOUT + outer.name)
     classes, functions = asked.state.code() if asked.state else ([], [])
-    home, inside = inner.identity.home, f"{outer.inner.__qualname__}.<locals>."
-    # A function such as `lambda: 0` in the outer tool is only a part of its code.
-    code: list[_inputs.Named] = [
-        it
-        for it in functions
-        if it.__closure__ or it.__code__.co_names or not it.__qualname__.startswith(inside)
-    ]
-    code += [part for it in asked.classes + classes for part in _inputs.parts(it, home)]
+    home = inner.identity.home
+    code: list[_argument_code.Named] = []
+    code += [it for it in functions if not _argument_code.is_part_of(it, outer.inner)]
+    code += [part for it in asked.classes + classes for part in _argument_code.parts(it, home)]
+    # Whether the key of the outer tool has all code that the inner one can find in its arguments.
+    has_own_code = outer.identity.given.version is None
+    has_own_code &= outer.identity.home.has(inner.inner.__globals__)
     for kind in code:
-        if name := _inputs.name_of(kind):
+        if name := _argument_code.name_of(kind, inner.name):
             names.append(name)
             if kind.__module__ in list(sys.modules)[modules:]:
                 outer.warn_about(inner, _LATE_CLASS)
-        elif outer.identity.given.version is not None:
+        elif not has_own_code:
             outer.warn_about(inner, _LOCAL_CLASS)
             return None
     return names
