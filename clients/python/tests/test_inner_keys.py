@@ -366,3 +366,30 @@ def test_only_a_closed_lambda_is_a_part_of_its_function():
         return lambda it: len(it.strip()), lambda it: [KIT for _ in it], lambda it=KIT: it
 
     assert [is_part_of(it, outer) for it in outer()] == [True, False, False]
+
+
+GENERIC = """
+import dataclasses, pydantic, typing
+T = typing.TypeVar("T")
+class Item: label = {!r}
+class Other: label = "other"
+@dataclasses.dataclass
+class Box(typing.Generic[T]):
+    def label(self): return self.__orig_class__.__args__[0].label
+class Items(Box[Item]):
+    def label(self): return self.__orig_bases__[0].__args__[0].label
+class Model(pydantic.BaseModel, typing.Generic[T]):
+    def label(self): return self.__pydantic_generic_metadata__["args"][0].label
+
+@evalmesh.tool(pure=True, key=None)
+def label(box): return box.label()
+@evalmesh.tool(pure=True, version=1)
+def outer(index): return label([Box[Other], Box[Item], Items, Model[Item]][index]())
+
+print(*map(outer, range(4)), any(outer.answer(it).origin == "computed" for it in range(4)))
+"""
+
+
+def test_type_arguments_count():
+    for text in ("old", "newer"):
+        assert python(GENERIC.format(text)) == f"other {text} {text} {text} False\n"

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from . import _source
-from ._values import attributes, is_model
+from ._values import attributes, is_model, type_arguments
 
 if TYPE_CHECKING:
     from ._walk import Walk, Way
@@ -63,6 +63,8 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
         for default in _defaults(kind):
             walk.bindings.content(default)
         own = vars(kind)
+        if given := _given_types(kind):
+            texts.append(walk.value(given, whole))
         for name in walk.bindings.names(own):
             if _is_written(walk, kind, name, own[name]):
                 # A library has derived it from the class statement, as SQLAlchemy does `__table__`.
@@ -70,6 +72,15 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
                 place = dataclasses.replace(way, is_quiet=is_derived)
                 texts.append(walk.class_attribute(kind, name, place))
     return str([it for it in texts if it])
+
+
+def _given_types(kind: type) -> tuple[Any, ...]:
+    """The type arguments of a class and of its bases, which its code can look up."""
+    own = vars(kind)
+    given = [it for base in own.get("__orig_bases__", ()) for it in typing.get_args(base)]
+    given += own.get("__pydantic_generic_metadata__", {}).get("args", ())
+    # Versions of Python write the parameters of `Generic` in different ways.
+    return tuple(it for it in given if not isinstance(it, typing.TypeVar | typing.ParamSpec))
 
 
 def heading(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
@@ -261,6 +272,7 @@ def _settings(record: Any) -> dict[str, Any]:
     """What is set in an object of pydantic. So a setting that a later version adds is left out."""
     fields = dataclasses.fields(record) if dataclasses.is_dataclass(record) else ()
     found = attributes(record) | {it.name: getattr(record, it.name) for it in fields}
+    found |= type_arguments(record)
     return {
         name: value
         for name, value in found.items()

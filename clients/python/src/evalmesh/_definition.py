@@ -20,7 +20,7 @@ from . import _classes, _codecs, _kinds, _paths, _results, _runs, _source, _vari
 from ._call import Call
 from ._errors import Error, warn_once
 from ._identity import Code, Given, HiddenState, Identity
-from ._values import encode, hidden, in_order, no_note, snapshot, to_json
+from ._values import encode, hidden, in_order, no_note, snapshot, to_json, type_arguments
 
 T = TypeVar("T")
 
@@ -407,7 +407,7 @@ class Definition:
         }:
             body["keys"] = [*body["keys"], {"@modules": sorted(named)}]
         has_namesakes = len({it.__qualname__ for it in modules}) < len(modules)
-        if not has_namesakes and not any(map(hidden, objects)):
+        if not has_namesakes and not any(hidden(it) or type_arguments(it) for it in objects):
             return None
         state = HiddenState(self.identity, is_taped)
 

@@ -17,7 +17,19 @@ from ._bindings import Bindings
 from ._constants import Texts
 from ._errors import warn_once
 from ._project import Home
-from ._values import ARGS, FIELDS, NAME, SCALARS, UNIT, UNSET, encode, hidden, in_order, to_json
+from ._values import (
+    ARGS,
+    FIELDS,
+    NAME,
+    SCALARS,
+    UNIT,
+    UNSET,
+    encode,
+    hidden,
+    in_order,
+    to_json,
+    type_arguments,
+)
 from ._walk import Walk, Way
 
 # For each function with `functools.cache`, and each project: the digest of the code that has
@@ -301,6 +313,8 @@ class HiddenState:
 
     def digest(self, value: Any) -> str:
         state, kind = hidden(value), type(value)
+        if not self._given.keeps_keys:
+            state |= type_arguments(value)
         if self._given.version is None or self._given.keeps_keys:
             # The code of the enum is in the key, or other languages know only the value.
             state.pop(NAME, None)

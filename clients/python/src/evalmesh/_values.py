@@ -215,6 +215,12 @@ def is_cached_property(kind: type, name: str) -> bool:
     return isinstance(getattr(kind, name, None), functools.cached_property)
 
 
+def type_arguments(value: Any) -> dict[str, Any]:
+    """What an object that was made as `Box[Item](..)` knows of `Item`, as a part of its state."""
+    alias: Any = getattr(value, "__dict__", {}).get("__orig_class__")
+    return {"@types": alias.__args__} if hasattr(alias, "__args__") else {}
+
+
 def hidden(value: Any) -> dict[str, Any]:
     """The state of an object that its `content` lacks."""
     kind = type(value)
