@@ -229,14 +229,22 @@ def annotation(walk: "Walk", hint: Any, way: "Way") -> str:
         return "numpy.ndarray"
     if origin is not None and origin is not hint:
         return walk.value((origin, arguments), whole)
+    walk.add_scope(getattr(hint, "__module__", ""))
     for name in ("__value__", "__supertype__", "__forward_arg__"):
         if hasattr(hint, name) and id(hint) not in walk.open_aliases:
             walk.open_aliases.add(id(hint))
             text = walk.value(getattr(hint, name), whole)
             walk.open_aliases.remove(id(hint))
+            if walk.has_code and name == "__value__":
+                walk.follow_hints([hint.__value__])
+                # A schema has the name of an alias.
+                text += "" if way.is_signature else getattr(hint, "__name__", "")
             return text
     if walk.has_code and isinstance(hint, typing.TypeVar):
-        return walk.value((hint.__name__, hint.__bound__, hint.__constraints__), whole)
+        has_default = getattr(hint, "has_default", bool)()
+        default = [getattr(hint, "__default__", None)] if has_default else []
+        walk.follow_hints(default)
+        return walk.value((hint.__name__, hint.__bound__, hint.__constraints__, *default), whole)
     return f"typing.{getattr(hint, '__name__', '')}"
 
 

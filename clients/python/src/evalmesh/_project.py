@@ -7,7 +7,7 @@ import subprocess
 import sys
 import sysconfig
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, get_args, get_origin
 
 _MARKS = (".git", "pyproject.toml", "setup.py")
 _MAIN = ("__main__", "__mp_main__")
@@ -60,7 +60,16 @@ class Home:
         if kind.__module__ in ("types", "abc"):
             # These modules lend their names to classes that `make_dataclass` or `type` has made.
             return getattr(module, kind.__name__, None) is not kind
-        return self.has(vars(module) if module else {"__name__": kind.__module__})
+        if self.has(vars(module) if module else {"__name__": kind.__module__}):
+            return True
+        # `RootModel[Item]` has the library's module if it was first made in a function.
+        given = vars(kind).get("__pydantic_generic_metadata__", {}).get("args", ())
+        return any(map(self._has_class_in, given))
+
+    def _has_class_in(self, hint: Any) -> bool:
+        kind = get_origin(hint) or hint
+        is_own = isinstance(kind, type) and self.has_class(kind)
+        return is_own or any(map(self._has_class_in, get_args(hint)))
 
 
 @functools.cache

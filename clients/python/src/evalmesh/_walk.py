@@ -33,7 +33,17 @@ from ._bindings import ABSENT, TOOL, Bindings
 from ._constants import SECRET, Texts
 from ._kinds import public_name
 from ._project import Home
-from ._values import BUILT_IN, SCALARS, SETS, attributes, content, field_names, hidden, is_text
+from ._values import (
+    BUILT_IN,
+    SCALARS,
+    SETS,
+    attributes,
+    content,
+    field_names,
+    hidden,
+    is_text,
+    type_arguments,
+)
 
 # Another dictionary in a wrapper may be a cache.
 _OPTIONS = re.compile("kw|args|param|option|config|setting")
@@ -177,6 +187,11 @@ class Walk:
 
         if texts and self.has_code:
             self._last.append(follow)
+
+    def add_scope(self, module: str) -> None:
+        """Lets the texts of annotations name the globals of this module, if it is the project's."""
+        if module in sys.modules and self.home.has(names := vars(sys.modules[module])):
+            self._scopes[id(names)] = names
 
     def _in_hints(self, texts: Iterable[str], names: dict[str, Any]) -> str:
         chains = {chain for text in texts for chain in _kinds.in_hint(text, names)}
@@ -610,6 +625,7 @@ class Walk:
                 way.by_content and (is_open or self.home.has_class(kind))
             ):
                 state = content(value) if is_open else None
+                name += self.values(given, way) if (given := type_arguments(value)) else ""
                 if field_names(kind):
                     return name + self.values({**attributes(value), **(state or {})}, way)
                 return name + self._value(state, way) + self.values(attributes(value), way)
