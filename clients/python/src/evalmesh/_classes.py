@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from . import _source
-from ._values import attributes, is_model, type_arguments
+from ._values import attributes, is_model
 
 if TYPE_CHECKING:
     from ._walk import Walk, Way
@@ -64,6 +64,8 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
             walk.bindings.content(default)
         own = vars(kind)
         if given := _given_types(kind):
+            walk.add_scope(kind.__module__)
+            walk.follow_hints(given)
             texts.append(walk.value(given, whole))
         for name in walk.bindings.names(own):
             if _is_written(walk, kind, name, own[name]):
@@ -77,10 +79,11 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
 def _given_types(kind: type) -> tuple[Any, ...]:
     """The type arguments of a class and of its bases, which its code can look up."""
     own = vars(kind)
-    given = [it for base in own.get("__orig_bases__", ()) for it in typing.get_args(base)]
-    given += own.get("__pydantic_generic_metadata__", {}).get("args", ())
-    # Versions of Python write the parameters of `Generic` in different ways.
-    return tuple(it for it in given if not isinstance(it, typing.TypeVar | typing.ParamSpec))
+    # Versions of Python write the parameters of these in different ways.
+    bases = own.get("__orig_bases__", ())
+    bases = [it for it in bases if getattr(it, "__name__", "") not in ("Generic", "Protocol")]
+    given = [it for base in bases for it in typing.get_args(base)]
+    return (*given, *own.get("__pydantic_generic_metadata__", {}).get("args", ()))
 
 
 def heading(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
@@ -280,7 +283,6 @@ def _settings(record: Any) -> dict[str, Any]:
     """What is set in an object of pydantic. So a setting that a later version adds is left out."""
     fields = dataclasses.fields(record) if dataclasses.is_dataclass(record) else ()
     found = attributes(record) | {it.name: getattr(record, it.name) for it in fields}
-    found |= type_arguments(record)
     return {
         name: value
         for name, value in found.items()

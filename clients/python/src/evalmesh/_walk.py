@@ -236,7 +236,10 @@ class Walk:
         if issubclass(kind, type):
             return self._class(value, way)
         if _kinds.is_hint(kind):
-            return _classes.annotation(self, value, way)
+            try:
+                return _classes.annotation(self, value, way)
+            except NameError:  # a lazy alias or bound with a name that only type checkers have
+                return self._unfollowed(way)
         return self._callable(value, way) or self._instance(value, way)
 
     def _later(self, value: Any, describe: Callable[[], str], is_last: bool = False) -> str:
