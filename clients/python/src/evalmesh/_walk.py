@@ -27,7 +27,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from . import _classes, _codecs, _held, _kinds, _source
+from . import _classes, _codecs, _decorators, _held, _kinds, _source
 from ._arrays import Buffer
 from ._bindings import ABSENT, TOOL, Bindings
 from ._constants import SECRET, Texts
@@ -45,8 +45,6 @@ from ._values import (
     type_arguments,
 )
 
-# Another dictionary in a wrapper may be a cache.
-_OPTIONS = re.compile("kw|args|param|option|config|setting")
 # In place of the id of a variable's scope, for an attribute that the code assigns.
 _ATTRIBUTE = 0
 _OF_TOOL = ("options", "sample", "forget", "answer")
@@ -139,7 +137,7 @@ class Walk:
     def values(self, values: Mapping[Any, Any], way: Way) -> str:
         """Attributes or keyword arguments."""
         named = {name: dataclasses.replace(way, name=f"{way.name}.{name}") for name in values}
-        return str([(name, self._named(values[name], named[name])) for name in sorted(values)])
+        return str([(name, self.named(values[name], named[name])) for name in sorted(values)])
 
     def class_attribute(self, kind: type, name: str, way: Way) -> str:
         """One that the code fills on first use, such as a singleton, is left out."""
@@ -148,12 +146,12 @@ class Walk:
             places = {(_ATTRIBUTE, f"{owner}.{name}") for owner in ("cls", kind.__name__)}
             self._read |= places
             if places & self._assigned:
-                self._follow_code_in(value)
+                self.follow_code_in(value)
                 self._unfollowed(way.to(f"{way.name}.{name}"))
                 return ""
         return self.values({name: value}, way)
 
-    def _named(self, value: Any, way: Way) -> str:
+    def named(self, value: Any, way: Way) -> str:
         name = way.name.rpartition(".")[2]
         if self.texts.is_secret(name, value):
             if value == "":
@@ -197,7 +195,7 @@ class Walk:
         chains = {chain for text in texts for chain in _kinds.in_hint(text, names)}
         return "".join(self._global(names, it, Way("")) for it in sorted(chains))
 
-    def _follow_code_in(self, value: Any) -> None:
+    def follow_code_in(self, value: Any) -> None:
         """For a value that is left out. It adds nothing if its code is reached in another way."""
 
         def follow() -> str:
@@ -223,7 +221,7 @@ class Walk:
         if way.by_content and kind is dict and all(type(key) is str for key in value):
             named = (dataclasses.replace(way, name=f"{way.name}.{key}") for key in value)
             return str(
-                [(key, self._named(value[key], it)) for key, it in zip(value, named, strict=True)]
+                [(key, self.named(value[key], it)) for key, it in zip(value, named, strict=True)]
             )
         if kind in (tuple, frozenset) or (way.by_content and kind in (list, set, dict)):
             items = value.items() if kind is dict else value
@@ -311,7 +309,7 @@ class Walk:
             name = "self" if inner is self._tool else f"{way.name}.__self__"
             owner, bound = dataclasses.replace(way, name=name), value.__self__
             if self._has_key(inner) and not isinstance(bound, type):
-                self._follow_code_in(bound)
+                self.follow_code_in(bound)
                 bound = type(bound)
             return f"method({self._value(value.__func__, way)}, {self._value(bound, owner)})"
         if kind in (functools.partial, functools.partialmethod):
@@ -336,18 +334,20 @@ class Walk:
             return f"{value.__name__} of {self._value(bound, way)}"
         wrapped = inspect.getattr_static(value, "__wrapped__", None)
         if callable(wrapped) and not self.home.has_class(kind):
-            if kind.__name__ == "_lru_cache_wrapper" and self._is_own(wrapped):
+            if kind.__name__ == "_lru_cache_wrapper" and _decorators.is_own(self, wrapped):
                 self.caches[value] = None
             held = getattr(value, "__dict__", {})
             settings = (
-                self._settings(_kinds.module_name(kind), held, way) if self._is_own(wrapped) else ""
+                _decorators.settings(self, _kinds.module_name(kind), held, way)
+                if _decorators.is_own(self, wrapped)
+                else ""
             )
             settings += self._mentioned_attributes(held, way)
             return f"{public_name(kind)}({self._value(wrapped, way)}){settings}"
         if kind.__name__ != "ufunc":
             return None
         # `numpy.frompyfunc` makes one of any function.
-        self._follow_code_in(value)
+        self.follow_code_in(value)
         return f"ufunc {value.__name__}"
 
     def _function(self, function: types.FunctionType, way: Way) -> str:
@@ -371,11 +371,11 @@ class Walk:
             return f"{label}{self._later(function, describe, is_last=True)}"
         if self.home.has(function.__globals__):
             return self._later(function, lambda: self._code(function, way))
-        if not function.__closure__ and not self._is_own(function):
+        if not function.__closure__ and not _decorators.is_own(self, function):
             return public_name(function) + self._mentioned_attributes(vars(function), way)
 
         def of_library() -> str:
-            text = self._wrapper_of_library(function, way)
+            text = _decorators.describe(self, function, way)
             return text + self._mentioned_attributes(vars(function), way)
 
         return self._later(function, of_library)
@@ -390,70 +390,11 @@ class Walk:
         self._optional |= names - self.mentioned
         found = {it: self.bindings.item(held, it) for it in names & self.mentioned}
         # The wrapper's own methods, such as `register`, hold its state.
-        added = {name: it for name, it in found.items() if not self._is_of_library(it)}
+        added = {name: it for name, it in found.items() if not _decorators.is_of_library(self, it)}
         return self.values(added, way) if added else ""
-
-    def _is_of_library(self, value: Any) -> bool:
-        is_function = type(value) is types.FunctionType
-        return is_function and TOOL not in vars(value) and not self._is_own(value)
 
     def _has_key(self, function: Any) -> bool:
         return any(function is it for it in self._keyed)
-
-    def _is_own(self, function: Any) -> bool:
-        return self.home.has(getattr(inspect.unwrap(function), "__globals__", vars(sys)))
-
-    def _wrapper_of_library(self, function: types.FunctionType, way: Way) -> str:
-        """The functions of the project that it wraps, and the values that it was given."""
-        found, layers, pending, seen = [], [], [function], set()
-        while pending:
-            if id(inner := pending.pop()) in seen or not isinstance(inner, types.FunctionType):
-                continue
-            seen.add(id(inner))
-            if TOOL in vars(inner) and inner is not function or self.home.has(inner.__globals__):
-                found.append(self.value(inner, way))
-                continue
-            cells = zip(inner.__code__.co_freevars, inner.__closure__ or (), strict=True)
-            held = {name: self.bindings.attribute(cell, "cell_contents") for name, cell in cells}
-            layers.append((inner, held))
-            registry = vars(inner).get("registry")
-            if isinstance(registry, Mapping):
-                self.bindings.size(registry)
-                pending += [self.bindings.item(registry, it) for it in registry]
-                found += [self.value(tuple(registry), way)] if self.has_code else []
-                if self._is_own(function):
-                    found += map(public_name, filter(self._is_of_library, registry.values()))
-            pending += held.values()
-            wrapped = vars(inner).get("__wrapped__")
-            if isinstance(wrapped, types.FunctionType):
-                pending.append(wrapped)
-            elif callable(wrapped) and self.has_code:
-                found.append(self.value(wrapped, way))
-        name = "" if self._is_own(function) else public_name(function)
-        if not found and "<locals>" not in function.__qualname__:
-            # The library has decorated a function of its own.
-            return name
-        for layer, held in layers:
-            assigned = _source.uses(layer.__code__).assigned_captured
-            constant = {it: held[it] for it in held if it not in assigned}
-            found.append(self._settings(layer.__globals__.get("__name__", ""), constant, way))
-        return f"{name}{[text for text in found if text]}"
-
-    def _settings(self, module: str, held: Mapping[str, Any], way: Way) -> str:
-        """What a library's wrapper holds, such as the model in `@prompt(model="large")`."""
-        package = module.partition(".")[0]
-        if package in _kinds.NEUTRAL_PACKAGES:
-            # They may have callbacks. A mapping is a cache.
-            self._follow_code_in([it for it in held.values() if not issubclass(type(it), Mapping)])
-            return ""
-        texts = [package]
-        for name, value in sorted(held.items()):
-            if self._is_of_library(value):
-                texts.append(f"{name}={public_name(value)}")
-            elif not name.startswith("__") and not isinstance(value, types.FunctionType):
-                place = way.to(f"{way.name}.{name}", bool(_OPTIONS.search(name)))
-                texts.append(f"{name}={self._named(value, place)}")
-        return str(texts)
 
     def _code(self, function: types.FunctionType, way: Way) -> str:
         code, names = self.bindings.attribute(function, "__code__"), function.__globals__
@@ -522,7 +463,7 @@ class Walk:
             if _kinds.is_dynamic(value):
                 self._unfollowed(way)
             try:
-                return self._named(value, way)
+                return self.named(value, way)
             except RecursionError:
                 return self._unfollowed(way)
         if self.home.has(vars(value)):
@@ -551,7 +492,7 @@ class Walk:
         is_setting = value is None or type(value) in (bool, *BUILT_IN)
         if is_standard or chain[0].startswith("_") or not is_setting:
             return None
-        return self._named(self.bindings.item(names, chain[0]), way.to(name))
+        return self.named(self.bindings.item(names, chain[0]), way.to(name))
 
     def _note_replacement(self, name: str, value: Any) -> None:
         """The answer of a test's stand-in for a library's function must not reach the program."""
@@ -573,7 +514,7 @@ class Walk:
         value = self.bindings.attribute(cell, "cell_contents")
         is_code = inspect.isroutine(value) or inspect.isclass(value) or inspect.ismodule(value)
         if has_key and not is_code:
-            self._follow_code_in(value)
+            self.follow_code_in(value)
             return ""
         return f"{name}={self._attributes(value, chain[1:], Way(name))}"
 
@@ -636,7 +577,7 @@ class Walk:
             return self.values(_classes.settings_of_field(value), way)
         if _classes.is_no_default(value) or way.by_content and _classes.is_marker(value):
             return f"{name}?"
-        self._follow_code_in(value)
+        self.follow_code_in(value)
         wrapped = inspect.getattr_static(value, "__wrapped__", None)
         return (
             name + (self._value(wrapped, way) if callable(wrapped) else "") + self._unfollowed(way)

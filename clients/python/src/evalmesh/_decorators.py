@@ -1,0 +1,81 @@
+"""Describes what the decorators of libraries have made of a function, for a walk; see `_walk`."""
+
+import inspect
+import re
+import sys
+import types
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from . import _kinds, _source
+from ._bindings import TOOL
+from ._kinds import public_name
+
+if TYPE_CHECKING:
+    from ._walk import Walk, Way
+
+# Another dictionary in a wrapper may be a cache.
+_OPTIONS = re.compile("kw|args|param|option|config|setting")
+
+
+def is_of_library(walk: "Walk", value: Any) -> bool:
+    is_function = type(value) is types.FunctionType
+    return is_function and TOOL not in vars(value) and not is_own(walk, value)
+
+
+def is_own(walk: "Walk", function: Any) -> bool:
+    return walk.home.has(getattr(inspect.unwrap(function), "__globals__", vars(sys)))
+
+
+def describe(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
+    """The functions of the project that it wraps, and the values that it was given."""
+    found, layers, pending, seen = [], [], [function], set()
+    while pending:
+        if id(inner := pending.pop()) in seen or not isinstance(inner, types.FunctionType):
+            continue
+        seen.add(id(inner))
+        if TOOL in vars(inner) and inner is not function or walk.home.has(inner.__globals__):
+            found.append(walk.value(inner, way))
+            continue
+        cells = zip(inner.__code__.co_freevars, inner.__closure__ or (), strict=True)
+        held = {name: walk.bindings.attribute(cell, "cell_contents") for name, cell in cells}
+        layers.append((inner, held))
+        registry = vars(inner).get("registry")
+        if isinstance(registry, Mapping):
+            walk.bindings.size(registry)
+            pending += [walk.bindings.item(registry, it) for it in registry]
+            found += [walk.value(tuple(registry), way)] if walk.has_code else []
+            if is_own(walk, function):
+                found += [public_name(it) for it in registry.values() if is_of_library(walk, it)]
+        pending += held.values()
+        wrapped = vars(inner).get("__wrapped__")
+        if isinstance(wrapped, types.FunctionType):
+            pending.append(wrapped)
+        elif callable(wrapped) and walk.has_code:
+            found.append(walk.value(wrapped, way))
+    name = "" if is_own(walk, function) else public_name(function)
+    if not found and "<locals>" not in function.__qualname__:
+        # The library has decorated a function of its own.
+        return name
+    for layer, held in layers:
+        assigned = _source.uses(layer.__code__).assigned_captured
+        constant = {it: held[it] for it in held if it not in assigned}
+        found.append(settings(walk, layer.__globals__.get("__name__", ""), constant, way))
+    return f"{name}{[text for text in found if text]}"
+
+
+def settings(walk: "Walk", module: str, held: Mapping[str, Any], way: "Way") -> str:
+    """What a library's wrapper holds, such as the model in `@prompt(model="large")`."""
+    package = module.partition(".")[0]
+    if package in _kinds.NEUTRAL_PACKAGES:
+        # They may have callbacks. A mapping is a cache.
+        walk.follow_code_in([it for it in held.values() if not issubclass(type(it), Mapping)])
+        return ""
+    texts = [package]
+    for name, value in sorted(held.items()):
+        if is_of_library(walk, value):
+            texts.append(f"{name}={public_name(value)}")
+        elif not name.startswith("__") and not isinstance(value, types.FunctionType):
+            place = way.to(f"{way.name}.{name}", bool(_OPTIONS.search(name)))
+            texts.append(f"{name}={walk.named(value, place)}")
+    return str(texts)
