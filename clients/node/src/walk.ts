@@ -89,6 +89,8 @@ export class Walk {
   readonly #texts: Texts;
   readonly #unfollowed = new Set<string>();
   readonly #numbers = new Map<object, number>();
+  /** Different symbols can have one description. */
+  readonly #symbols: symbol[] = [];
   readonly #pending: (() => string)[] = [];
   /** The classes of instances inside other objects. They are numbered last; see `from`. */
   readonly #innerClasses: object[] = [];
@@ -157,6 +159,10 @@ export class Walk {
     if (typeof value === "string") return this.#texts.describe(value);
     if (typeof value === "function") return this.#function(value, way);
     if (typeof value === "object" && value !== null) return this.#object(value, way.name);
+    if (typeof value === "symbol") {
+      if (!this.#symbols.includes(value)) this.#symbols.push(value);
+      return `${String(value)}${this.#symbols.indexOf(value)}`;
+    }
     return inspect(value, { colors: false, numericSeparator: false });
   }
 

@@ -45,6 +45,7 @@ const PROGRAMS = [
   `const N = USED; class A { static #n = N; static n() { return A.#n; } } const f = () => A.n();`,
   `function A() {} A.prototype.n = () => USED; const f = () => new A().n();`,
   `const g = ((n) => n).bind(null, USED); const f = () => g();`,
+  `const s1 = Symbol(), s2 = Symbol(), mode = sUSED; const f = () => (mode === s1 ? 1 : 2);`,
   `const R = /USED/; const f = () => Number(R.source);`,
   `const n = USED; const f = () => Number(BigInt(n) * 1n) || "n=";`,
   `const n = UNUSED, g = () => n; const f = () => { const n = USED; return n; };`,

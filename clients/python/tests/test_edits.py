@@ -138,6 +138,20 @@ FOLLOWED = {
     "order of a module": "import pkg as A" + USE + "\n# pkg/__init__.py\n«a = b|b = a» = 1",
     "docstring of a module": "import pkg as A" + USE + "\n# pkg/__init__.py\n'«a|b»'",
     "docstring of an enum": "class A(enum.Enum):\n 'An enumeration of «a|b».'\n B = 1" + USE,
+    "lines of a docstring": "def A(): pass\nA.__doc__ = 'a« |\\n»b'" + USE,
+    "subclass of property": "class B(property):\n def __get__(*_): return «1|2»\n"
+    "class A: b = B(len)" + USE,
+    "state of a property": "class B(property): pass\nclass A: b = B(len)\nA.b.unit = «1|2»" + USE,
+    "order of a partial": "A = functools.partial(dict, «a=1, b=2|b=2, a=1»)" + USE,
+    "order of a made class": "A = TypedDict('A', dict.fromkeys(«'ab'|'ba'», int))" + USE,
+    "sentinel": "B, C = object(), object()\nV = «B|C»\ndef A(): return V is B" + USE,
+    "type parameter": "T = TypeVar('T', bound=«int|str»)\nclass A(Generic[T]): pass" + USE,
+    "name of a new type": "A = typing.NewType(«'B'|'C'», int)" + USE,
+    "type of an InitVar": "V = «int|str»\n@dataclass\nclass A:\n _: dataclasses.KW_ONLY\n"
+    " a: dataclasses.InitVar[V]" + USE,
+    "inner constraint": PYDANTIC + "V = condecimal(max_digits=«1|2»)\n"
+    "class A(BaseModel): a: list[V | Json[int]]" + USE,
+    "type of a callback": "V = «int|str»\nclass A: a: collections.abc.Callable[[V], int]" + USE,
 }
 KEPT = {
     "order of a shared key": "B = {«'a': 1, 'b': 2|'b': 2, 'a': 1»}\n"
@@ -168,6 +182,7 @@ LOCAL = [
     ),
 ]
 WARNED = [
+    ("A.a", "B = Annotated[int, library.Step(1)]\nclass A(TypedDict): a: list[B]" + USE),
     ("A", "import operator\nA = list[Annotated[int, operator.itemgetter(1)]]" + USE),
     ("B", "B = {}\nclass A:\n def b(self): return B\n@tool(pure=True)\ndef f() -> A: return A()"),
     ("B", "B = []\n@dataclass\nclass A: a: list = field(default_factory=lambda: B)" + USE),

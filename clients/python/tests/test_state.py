@@ -76,6 +76,13 @@ def test_arguments_with_other_state_have_other_answers(options):
         assert origins == ["computed", "computed", "memory", "memory"], pair
 
 
+def test_an_argument_that_hides_a_sentinel_is_not_cached():
+    exact, rounded = object(), object()
+    is_exact = tool(pure=True)(lambda money: money.mode is exact)
+    with pytest.warns(CacheWarning, match="Money.mode"):
+        assert [is_exact(having(Money(5), mode=it)) for it in (exact, rounded)] == [True, False]
+
+
 def test_a_result_keeps_its_state_or_is_not_cached():
     @tool(pure=True)
     def price() -> Money:

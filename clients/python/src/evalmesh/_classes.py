@@ -43,12 +43,13 @@ _DERIVED = ("annotation", "alias_priority", "wrapped_property", "return_type")
 
 def describe(walk: "Walk", kind: type, way: "Way") -> str:
     # Definitions are lists and dictionaries too, of which only the defaults may change.
-    whole = dataclasses.replace(way, by_content=True, is_quiet=True)
+    whole = dataclasses.replace(way, by_content=True, is_quiet=not walk.has_code)
+    hints = _hints(kind)
     bases = [it for it in kind.__bases__ if walk.has_code or walk.home.has_class(it)]
     # A library's metaclass follows from the bases, and Python has renamed that of enums.
     if walk.home.has_class(type(kind)):
         bases.append(type(kind))
-    texts = [kind.__qualname__, walk.value(tuple(bases), way), walk.values(_hints(kind), whole)]
+    texts = [kind.__qualname__, walk.value(tuple(bases), way), walk.values(hints, whole)]
     if issubclass(kind, enum.Enum):
         members = [(it.name, it.value) for it in kind.__members__.values()]
         for _, value in members:
@@ -58,7 +59,8 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
         source, settings = _source.outline(kind)
         if settings:
             walk.follow_globals(vars(sys.modules[kind.__module__]), settings)
-        texts.append(walk.texts.describe(source))
+        # A class that a function has made has no source to show the order of its fields.
+        texts.append(walk.texts.describe(source or " ".join(hints)))
         texts.append(walk.values(_definitions(kind), way.to(way.name, by_content=True)))
         for default in _defaults(kind):
             walk.bindings.content(default)
@@ -77,12 +79,13 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
 
 
 def _given_types(kind: type) -> tuple[Any, ...]:
-    """The type arguments of a class and of its bases, which its code can look up."""
+    """The type parameters and arguments of a class and of its bases, which its code can look up."""
     own = vars(kind)
     # Versions of Python write the parameters of these in different ways.
     bases = own.get("__orig_bases__", ())
     bases = [it for it in bases if getattr(it, "__name__", "") not in ("Generic", "Protocol")]
     given = [it for base in bases for it in typing.get_args(base)]
+    given += [it for it in own.get("__parameters__", ()) if isinstance(it, typing.TypeVar)]
     return (*given, *own.get("__pydantic_generic_metadata__", {}).get("args", ()))
 
 
@@ -92,11 +95,15 @@ def heading(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
     with contextlib.suppress(NameError):
         written = function.__annotations__
     hints = written | resolve(written, function.__globals__, True)
-    # Python 3.13 removes the indentation.
-    words = " ".join(str(function.__doc__).split())
+    words = docstring(function.__doc__)
     way = dataclasses.replace(way, by_content=True, is_signature=True)
     positional = function.__code__.co_posonlyargcount
     return walk.value((function.__name__, words, positional, list(hints.items())), way)
+
+
+def docstring(text: object) -> str:
+    """Without its indentation, which Python 3.13 removes."""
+    return inspect.cleandoc(str(text)).strip()
 
 
 def _hints(kind: Any) -> dict[str, Any]:
@@ -218,6 +225,8 @@ def _is_generated(function: types.FunctionType) -> bool:
 
 def annotation(walk: "Walk", hint: Any, way: "Way") -> str:
     whole = dataclasses.replace(way, by_content=True, is_quiet=way.is_quiet or way.is_signature)
+    if isinstance(hint, dataclasses.InitVar):
+        return f"InitVar {walk.value(hint.type, whole)}" if walk.has_code else "InitVar"
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin is not typing.Literal:
         # The others of `Annotated` are not types.
@@ -238,8 +247,8 @@ def annotation(walk: "Walk", hint: Any, way: "Way") -> str:
             walk.open_aliases.add(id(hint))
             text = walk.value(getattr(hint, name), whole)
             walk.open_aliases.remove(id(hint))
-            if walk.has_code and name == "__value__":
-                walk.follow_hints([hint.__value__])
+            if walk.has_code and name != "__forward_arg__":
+                walk.follow_hints([getattr(hint, name)])
                 # A schema has the name of an alias.
                 text += "" if way.is_signature else getattr(hint, "__name__", "")
             return text
@@ -252,7 +261,10 @@ def annotation(walk: "Walk", hint: Any, way: "Way") -> str:
 
 
 def is_field(value: Any) -> bool:
-    return type(value).__name__ == "FieldInfo"
+    """Also pydantic's objects without fields, which hold constraints such as `pattern`."""
+    kind = type(value)
+    is_constraint = kind.__name__.endswith(("GeneralMetadata", "Json"))
+    return kind.__name__ == "FieldInfo" or is_constraint and kind.__module__.startswith("pydantic.")
 
 
 def is_no_default(value: Any) -> bool:
@@ -270,12 +282,6 @@ def settings_of_field(field: Any) -> dict[str, Any]:
     found = _settings(field)
     if hasattr(type(found.get("default")), "get_secret_value"):
         found["default"] = type(found["default"])
-    if "metadata" in found:
-        # Constraints such as `pattern` are the attributes of an object without fields.
-        found["metadata"] = [
-            vars(it) if type(it).__name__.endswith("GeneralMetadata") else it
-            for it in found["metadata"]
-        ]
     return found
 
 

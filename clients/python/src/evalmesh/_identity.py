@@ -339,7 +339,8 @@ class HiddenState:
             walk = Walk(self._home, self._given.version is None, self._texts)
             name = kind.__qualname__
             self._known[same] = walk.digest([(state, Way(name, by_content=True))]), state
-            self.unknown += [it for it in walk.unfollowed if it.startswith(f"{name}.")]
+            left_out = [*walk.unfollowed, *walk.sentinels.values()]
+            self.unknown += [it for it in left_out if it.startswith(f"{name}.")]
             self._followed |= {id(it): it for it in walk.followed}
         return self._known[same][0]
 

@@ -75,8 +75,8 @@ def _is_type(names: dict[str, Any], chain: tuple[str, ...]) -> bool:
 
 
 def is_hint(kind: type) -> bool:
-    aliases = (types.GenericAlias, types.UnionType)
-    return kind.__module__ in ("typing", "typing_extensions") or kind in aliases
+    aliases = (types.GenericAlias, types.UnionType, dataclasses.InitVar, type(dataclasses.KW_ONLY))
+    return kind.__module__ in ("typing", "typing_extensions") or issubclass(kind, aliases)
 
 
 def is_mock(value: Any) -> bool:

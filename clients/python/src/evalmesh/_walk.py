@@ -88,6 +88,8 @@ class Walk:
         self.followed: list[Any] = []
         """The classes, functions and modules whose code the last digest has."""
         self.enums: dict[type, None] = {}
+        self.sentinels: dict[object, str] = {}
+        """Where each `object()` was found. They can be told apart only within one digest."""
         # The globals that the code has used, and the texts that were looked up in them.
         self._scopes: dict[int, dict[str, Any]] = {}
         self._hints: set[str] = set()
@@ -127,6 +129,7 @@ class Walk:
                 return hashlib.sha256(ascii([*filter(None, texts)]).encode()).hexdigest()[:32]
             self.bindings = Bindings()
             self._optional.clear()
+            self.sentinels.clear()
 
     def value(self, value: Any, way: Way) -> str:
         try:
@@ -216,8 +219,11 @@ class Walk:
             return hashlib.sha256(getattr(value, "data", value)).hexdigest()
         if value is None or value is ... or kind in (bool, float):
             return repr(value)
-        if value is ABSENT or kind is object:
+        if value is ABSENT:
             return kind.__name__
+        if kind is object:
+            self.sentinels.setdefault(value, way.name)
+            return f"sentinel {list(self.sentinels).index(value)}"
         if way.by_content and kind is dict and all(type(key) is str for key in value):
             named = (dataclasses.replace(way, name=f"{way.name}.{key}") for key in value)
             return str(
@@ -296,8 +302,7 @@ class Walk:
             counted += sorted(optional & self.mentioned)
             texts = [self._global(names, (it,), Way("")) for it in counted]
             if doc := self.bindings.item(names, "__doc__"):
-                # Python 3.13 removes the indentation.
-                texts.append(self.texts.describe(" ".join(str(doc).split())))
+                texts.append(self.texts.describe(_classes.docstring(doc)))
             return str([*filter(None, texts)])
 
         return self._later(module, describe)
@@ -315,11 +320,13 @@ class Walk:
         if kind in (functools.partial, functools.partialmethod):
             given = way.to(way.name, way.by_content)
             arguments = self._value(value.args, given) + self.values(value.keywords, given)
-            return f"partial({self._value(value.func, way)}, {arguments})"
+            return f"partial({self._value(value.func, way)}, {arguments}{list(value.keywords)})"
         if kind in (staticmethod, classmethod):
             return f"{kind.__name__}({self._value(value.__func__, way)})"
         if issubclass(kind, property):
-            return f"property({self._value((value.fget, value.fset, value.fdel), way)})"
+            held = attributes(value)
+            added = "" if kind is property else self._class(kind, way) + self.values(held, way)
+            return f"property({self._value((value.fget, value.fset, value.fdel), way)}){added}"
         if kind in (functools.cached_property, functools.singledispatchmethod):
             return self._value(getattr(value, "dispatcher", value.func), way)
         if kind is types.FunctionType:
