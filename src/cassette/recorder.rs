@@ -174,7 +174,11 @@ impl SteppedRecorder {
 
     /// When [`Self::write`] has something to do.
     pub(crate) fn due(&mut self) -> Option<Instant> {
-        self.first = self.first.take().or_else(|| self.ops.try_iter().next());
+        if self.first.is_none()
+            && let Ok(op) = self.ops.try_recv()
+        {
+            self.first = Some(op);
+        }
         self.first.as_ref().map(|_| now()).or(self.worker.sync_deadline)
     }
 

@@ -120,7 +120,7 @@ impl Connection {
             }
             Self::OtherProcess(client) => {
                 let client = Arc::clone(client);
-                let asking = async move { client.eval_by(request, terms, run).await };
+                let asking = async move { Box::pin(client.eval_by(request, terms, run)).await };
                 Pending::spawn(&runtime(), asking).await?
             }
         }

@@ -55,7 +55,7 @@ impl ArgumentCopies {
         self.put(id.as_bytes(), text.as_bytes());
         let older = self.recent(kind).into_iter().filter(|older| *older != id);
         let ids = [id].into_iter().chain(older).take(MAX_VALUE_BYTES / size_of::<Key>());
-        self.put(&key_of(kind), &ids.flat_map(|id| *id.as_bytes()).collect::<Vec<_>>());
+        self.put(&key_of(kind), ids.map(|id| *id.as_bytes()).collect::<Vec<_>>().as_flattened());
     }
 
     pub(crate) fn of(&self, id: ContentId) -> Option<String> {

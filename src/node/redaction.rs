@@ -144,9 +144,6 @@ impl Redaction {
     fn value_after(&self, text: &str, word: Range<usize>) -> Option<Range<usize>> {
         let (name, rest) = (&text[word.clone()], &text[word.end..]);
         let is_scheme = name == "Bearer";
-        if !is_scheme && !self.is_secret_field(name) {
-            return None;
-        }
         let quotes = [' ', '"', '\'', '\\'];
         let value = rest.trim_start_matches(quotes);
         let begins_pair = rest.starts_with(['"', '\'', '\\'])
@@ -165,6 +162,9 @@ impl Redaction {
                 fields[field.end..].trim_start_matches(quotes).strip_prefix(':')?
             }
         };
+        if !is_scheme && !self.is_secret_field(name) {
+            return None;
+        }
         let value = value.trim_start_matches(' ');
         // The values of these headers have spaces in them.
         let within = extent(value, normalized(name).contains("AUTHORIZATION") || is_cookie(name));

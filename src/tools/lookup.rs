@@ -35,6 +35,7 @@ use super::run::Run;
 use super::tape::Tape;
 use super::variants::{self, outer};
 use super::{NoAnswer, Tool};
+use crate::client::policy::Plan;
 use crate::error::{EvalError, LimitHit, NotHeld};
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest};
@@ -132,54 +133,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 }
                 return Ok(self.counted(answered, asked.missed.get().copied(), started));
             }
-            // Even a write-only call walks the chain, to find the answer that it replaces.
-            let is_refresh = is_memoised && plan.records && !plan.reads_cache;
-            let (question, recorded) = if is_refresh {
-                self.freeing_job(Box::pin(self.find_to_replace(&asked))).await?
-            } else if is_memoised && plan.reads_cache {
-                self.freeing_job(Box::pin(self.find(&asked))).await?
-            } else {
-                (asked.first.clone(), Err(NotHeld::NeverSeen))
-            };
-            let recorded = match recorded {
-                Ok(hit)
-                    if plan.reads_cache
-                        && self.freeing_job(Box::pin(self.is_usable(&hit, &asked))).await? =>
-                {
-                    return Ok(self.counted(hit.answered(), None, started));
-                }
-                recorded => recorded,
-            };
-            if !plan.runs {
-                let arguments = asked.arguments.preview();
-                let miss = match recorded {
-                    Ok(too_old) => self.explain_miss(&too_old.question, arguments, None).await?,
-                    Err(why) => self.explain_miss(&question, arguments, Some(why)).await?,
-                };
-                return Err(miss.into());
-            }
-            if plan.reads_cache
-                && self.is_paid()
-                && let Some(hit) = self.freeing_job(Box::pin(self.answer_of_others(&asked))).await?
-            {
-                return Ok(self.counted(hit.answered(), None, started));
-            }
-            // An effectful tool's reply is still recorded, as history. A volatile tool's is not.
-            let records = plan.records && self.class != Class::Volatile;
-            let reason = if plan.reads_cache {
-                asked.reason(&question, recorded.is_ok())
-            } else {
-                Reason::Forced
-            };
-            let old = recorded.ok();
-            let replaced = old.as_ref().filter(|old| old.would_hide(&question)).map(Hit::key);
-            let run = Run::new(self, question, &asked.arguments, replaced);
-            let (reply, question) = if is_refresh {
-                self.retyped().run_refresh(run, asked, old.as_ref().map(Hit::key)).await?
-            } else {
-                Box::pin(run.alone(records)).await?
-            };
-            Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
+            let (answered, missed) = Box::pin(self.unshared_answer(asked, plan)).await?;
+            Ok(self.counted(answered, missed, started))
         }
         .instrument(span)
         .await;
@@ -192,6 +147,63 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             Err(NoAnswer::Missing(_)) => Ended::Failed(EvalError::Failed("a miss".to_owned())),
         });
         answered
+    }
+
+    /// Answers a call for whose run nobody else waits. Also returns why the tool ran, if it did.
+    async fn unshared_answer(
+        &self,
+        asked: Asked,
+        plan: Plan,
+    ) -> Result<(Answered, Option<Reason>), NoAnswer> {
+        let is_memoised = self.class.is_memoised();
+        // Even a write-only call walks the chain, to find the answer that it replaces.
+        let is_refresh = is_memoised && plan.records && !plan.reads_cache;
+        let (question, recorded) = if is_refresh {
+            self.freeing_job(Box::pin(self.find_to_replace(&asked))).await?
+        } else if is_memoised && plan.reads_cache {
+            self.freeing_job(Box::pin(self.find(&asked))).await?
+        } else {
+            (asked.first.clone(), Err(NotHeld::NeverSeen))
+        };
+        let recorded = match recorded {
+            Ok(hit)
+                if plan.reads_cache
+                    && self.freeing_job(Box::pin(self.is_usable(&hit, &asked))).await? =>
+            {
+                return Ok((hit.answered(), None));
+            }
+            recorded => recorded,
+        };
+        if !plan.runs {
+            let arguments = asked.arguments.preview();
+            let miss = match recorded {
+                Ok(too_old) => self.explain_miss(&too_old.question, arguments, None).await?,
+                Err(why) => self.explain_miss(&question, arguments, Some(why)).await?,
+            };
+            return Err(miss.into());
+        }
+        if plan.reads_cache
+            && self.is_paid()
+            && let Some(hit) = self.freeing_job(Box::pin(self.answer_of_others(&asked))).await?
+        {
+            return Ok((hit.answered(), None));
+        }
+        // An effectful tool's reply is still recorded, as history. A volatile tool's is not.
+        let records = plan.records && self.class != Class::Volatile;
+        let reason = if plan.reads_cache {
+            asked.reason(&question, recorded.is_ok())
+        } else {
+            Reason::Forced
+        };
+        let old = recorded.ok();
+        let replaced = old.as_ref().filter(|old| old.would_hide(&question)).map(Hit::key);
+        let run = Run::new(self, question, &asked.arguments, replaced);
+        let (reply, question) = if is_refresh {
+            self.retyped().run_refresh(run, asked, old.as_ref().map(Hit::key)).await?
+        } else {
+            Box::pin(run.alone(records)).await?
+        };
+        Ok(((reply, Origin::Computed, question), Some(reason)))
     }
 
     /// Tells the node of a hit or a miss. `started` is in microseconds since 1970.

@@ -226,7 +226,8 @@ impl Run {
     {
         let (runtime, must_finish) = (self.host.runtime(), self.must_finish());
         let shutdown_guard = must_finish.then(|| self.host.delay_shutdown());
-        let work = work(self).inspect(|_| drop(shutdown_guard));
+        // Boxed first, or each wrapper would copy all of its state.
+        let work = Box::pin(work(self)).inspect(|_| drop(shutdown_guard));
         let task = spawn(&runtime, work.instrument(Span::current()));
         let _abort = (!must_finish).then(|| AbortOnDrop(task.abort_handle()));
         // Joining fails if the runtime shuts down.
@@ -309,9 +310,10 @@ impl Run {
             && let Ok(Some(Overtaken { list, last })) = Box::pin(self.overtaken(&all)).await
         {
             new.retain(|input, _| !last.fingerprints.contains_key(input));
-            let (answer, full) = record(&self.host, &last, preview, new, all, reply).await?;
+            let (answer, full) =
+                Box::pin(record(&self.host, &last, preview, new, all, reply)).await?;
             if full.id == last.id || !Box::pin(self.is_cut_off(&full)).await {
-                self.host.record_evaluated(last.request, answer).await?;
+                Box::pin(self.host.record_evaluated(last.request, answer)).await?;
             }
             return Ok((list.into(), full));
         }

@@ -8,13 +8,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::LazyLock;
 
+use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The initial hasher state for all [`ContentId`]s. Its context string keeps them distinct from
+/// The key of the hash for all [`ContentId`]s. Its context string keeps them distinct from
 /// digests of the same bytes. Changing the string changes every id.
-static CONTENT_ID_HASHER: LazyLock<blake3::Hasher> =
-    LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 content id v1"));
+static CONTENT_ID_KEY: LazyLock<ContextKey> =
+    LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 content id v1"));
 
 /// The text is not an id in hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -154,7 +155,12 @@ impl ContentId {
     /// that can change the answer; see `Request::canonical`.
     #[must_use]
     pub fn of(canonical: &[u8]) -> Self {
-        Self(*CONTENT_ID_HASHER.clone().update(canonical).finalize().as_bytes())
+        Self(
+            *blake3::Hasher::new_from_context_key(&CONTENT_ID_KEY)
+                .update(canonical)
+                .finalize()
+                .as_bytes(),
+        )
     }
 
     /// The first eight bytes as a little-endian number. Indexes and gossip use it to save space;

@@ -9,6 +9,7 @@
 
 use std::sync::LazyLock;
 
+use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -28,22 +29,30 @@ pub const OBSERVED: u8 = 1;
 const HEAD_CONTEXT: &[u8] = b"evalmesh 2026-11-21 ledger head v1\0";
 
 // The hash functions for leaves and inner nodes, and the root of an empty tree.
-static LEAF_HASHER: LazyLock<blake3::Hasher> =
-    LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 ledger leaf v1"));
-static PARENT_HASHER: LazyLock<blake3::Hasher> =
-    LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 ledger node v1"));
+static LEAF_KEY: LazyLock<ContextKey> =
+    LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 ledger leaf v1"));
+static PARENT_KEY: LazyLock<ContextKey> =
+    LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 ledger node v1"));
 static EMPTY_ROOT: LazyLock<Hash> =
     LazyLock::new(|| blake3::derive_key("evalmesh 2026-11-21 ledger empty v1", &[]));
 
 /// The leaf of a ledger entry with this kind byte and body.
 #[must_use]
 pub fn leaf_hash(kind: u8, body: &[u8]) -> Hash {
-    *LEAF_HASHER.clone().update(&[kind]).update(body).finalize().as_bytes()
+    *blake3::Hasher::new_from_context_key(&LEAF_KEY)
+        .update(&[kind])
+        .update(body)
+        .finalize()
+        .as_bytes()
 }
 
 /// The hash of an inner node of the tree, from those of its children.
 pub(crate) fn node_hash(left: &Hash, right: &Hash) -> Hash {
-    *PARENT_HASHER.clone().update(left).update(right).finalize().as_bytes()
+    *blake3::Hasher::new_from_context_key(&PARENT_KEY)
+        .update(left)
+        .update(right)
+        .finalize()
+        .as_bytes()
 }
 
 /// A Merkle tree to which leaves are appended.

@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
@@ -20,9 +21,9 @@ pub use crate::payload::{BlobRef, Payload};
 use crate::request::mounts;
 use crate::request::{OutputName, RelPath};
 
-/// The initial hasher state for answer digests. Changing the context string changes every digest.
-static ANSWER_HASHER: LazyLock<blake3::Hasher> =
-    LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 answer v1"));
+/// The key of the hash for answer digests. Changing the context string changes every digest.
+static ANSWER_KEY: LazyLock<ContextKey> =
+    LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 answer v1"));
 
 /// Why a wasm program trapped. These traps are deterministic, so they are recorded like any other
 /// result. A variant's index is hashed into the answer digest, so new ones must be added at the
@@ -223,5 +224,7 @@ pub(crate) fn answer_digest<'a>(
     files.sort_unstable_by_key(|(path, ..)| *path);
     let bytes = postcard::to_stdvec(&(status, stdout, files))
         .expect("plain values into memory always encode");
-    Digest::from_bytes(*ANSWER_HASHER.clone().update(&bytes).finalize().as_bytes())
+    Digest::from_bytes(
+        *blake3::Hasher::new_from_context_key(&ANSWER_KEY).update(&bytes).finalize().as_bytes(),
+    )
 }

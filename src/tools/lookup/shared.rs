@@ -92,7 +92,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 || failed >= MAX_FAILED_PAID_RUNS
                 || incomplete >= MAX_INCOMPLETE_PAID_RUNS
             {
-                let (reply, question) = run().alone(true).await?;
+                let (reply, question) = Box::pin(run().alone(true)).await?;
                 return Ok((reply, Origin::Computed, question));
             }
         }
@@ -218,7 +218,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     return Ok(Found::alone(question, true));
                 }
                 _ if question.request.class != Class::Observed => {
-                    return Box::pin(self.claim_anew(hit, asked)).await;
+                    return Box::pin(Box::pin(self.claim_anew(hit, asked))).await;
                 }
                 Verdict::TooOld => earliest,
                 Verdict::Outdated | Verdict::Uncheckable => {
@@ -271,7 +271,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
         };
         let replaced = match former {
-            Some(hit) if self.is_usable(&hit, asked).await? => return Ok(Found::Hit(hit)),
+            Some(hit) if Box::pin(self.is_usable(&hit, asked)).await? => {
+                return Ok(Found::Hit(hit));
+            }
             too_old => too_old.map(|hit| hit.key()),
         };
         let is_unusable = is_unusable || replaced.is_some();

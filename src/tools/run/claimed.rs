@@ -1,7 +1,5 @@
 //! A run for which other callers may wait.
 
-use std::pin::pin;
-
 use super::{INCOMPLETE, NotRecorded, Recording, Returned, Run, UNCACHEABLE};
 use crate::error::EvalError;
 use crate::memo::Claim;
@@ -19,7 +17,7 @@ impl Run {
         self.has_claim = true;
         let may_give_up = !self.must_finish();
         self.spawn(async move |run| {
-            let mut running = pin!(run.evaluate(true));
+            let mut running = Box::pin(run.evaluate(true));
             let result = tokio::select! {
                 biased;
                 result = &mut running => result,
@@ -38,7 +36,7 @@ impl Run {
                             let full_question = recording.ok().map(|(_, question)| question);
                             full_question.filter(|full| full.id != run.question.id)
                         }
-                        Err(_) => run.record_unclaimed(recording).await,
+                        Err(_) => Box::pin(run.record_unclaimed(recording)).await,
                     };
                     return Ok(Some((reply, recorded)));
                 }

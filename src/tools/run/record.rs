@@ -67,7 +67,7 @@ pub(in crate::tools) async fn record(
     }
     // Backwards, so that no list leads to an answer that is not there yet.
     for (list, request) in lists.into_iter().rev() {
-        host.record_evaluated(request, evaluated).await?;
+        Box::pin(host.record_evaluated(request, evaluated)).await?;
         evaluated = list.into();
     }
     Ok((evaluated, full_question))

@@ -39,9 +39,8 @@ impl Fabric {
         let me = self.config.me;
         let this_node = Some(me).filter(|_| self.fleet.members.is_member(me));
         let weight = |node: &NodeId| {
-            let mut hasher = blake3::Hasher::new();
-            hasher.update(node.as_bytes()).update(question.as_bytes());
-            (*hasher.finalize().as_bytes(), *node)
+            let both = [*node.as_bytes(), *question.as_bytes()];
+            (*blake3::hash(both.as_flattened()).as_bytes(), *node)
         };
         peers.chain(this_node).max_by_key(weight)
     }

@@ -1,61 +1,83 @@
 //! The events of a play that are still to come, by time, and then as they were scheduled.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use super::Event;
 
-type Key = (Duration, u64);
+/// Nanoseconds, and then a serial number. They are one integer, since comparing them is most of the
+/// work here.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key(u128);
+
+impl Key {
+    fn new(at: Duration, serial: u64) -> Self {
+        Self(at.as_nanos().min(u64::MAX.into()) << 64 | u128::from(serial))
+    }
+
+    fn at(self) -> Duration {
+        Duration::from_nanos((self.0 >> 64) as u64)
+    }
+}
 
 pub(super) struct Agenda {
-    events: BTreeMap<Key, Event>,
-    /// Most events are an [`Event::Run`] that is soon moved. One that is no longer in `next_runs`
-    /// stays here until it comes up, which is cheaper than removing it.
-    runs: BinaryHeap<Reverse<(Key, usize)>>,
-    /// That of each machine, and then that of the test.
-    next_runs: Vec<Option<Key>>,
+    /// Indexes of `slots`. Most events are an [`Event::Run`] that is soon moved. Its old key stays
+    /// here until it comes up, which is cheaper than removing it.
+    queue: BinaryHeap<Reverse<(Key, usize)>>,
+    /// The next run of each machine, that of the test, and then all other events.
+    slots: Vec<Option<(Key, Event)>>,
+    /// The empty slots among those of other events.
+    free: Vec<usize>,
+    runs: usize,
     scheduled: u64,
 }
 
 impl Agenda {
     pub(super) fn new(machines: usize) -> Self {
-        let next_runs = vec![None; machines + 1];
-        Self { events: BTreeMap::new(), runs: BinaryHeap::new(), next_runs, scheduled: 0 }
+        let runs = machines + 1;
+        let slots = (0..runs).map(|_| None).collect();
+        Self { queue: BinaryHeap::new(), slots, free: Vec::new(), runs, scheduled: 0 }
     }
 
     pub(super) fn add(&mut self, at: Duration, event: Event) {
-        self.scheduled += 1;
-        self.events.insert((at, self.scheduled), event);
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        });
+        self.put(slot, at, event);
     }
 
     /// Replaces the [`Event::Run`] of a machine or the test. One at the same time keeps its place.
     pub(super) fn set_run(&mut self, index: usize, at: Option<Duration>) {
-        if self.next_runs[index].map(|(at, _)| at) == at {
-            return;
+        match (at, &self.slots[index]) {
+            (None, _) => self.slots[index] = None,
+            (Some(at), Some((key, _))) if key.at() == at => {}
+            (Some(at), _) => self.put(index, at, Event::Run(index)),
         }
+    }
+
+    fn put(&mut self, slot: usize, at: Duration, event: Event) {
         self.scheduled += 1;
-        self.next_runs[index] = at.map(|at| (at, self.scheduled));
-        if let Some(key) = self.next_runs[index] {
-            self.runs.push(Reverse((key, index)));
-        }
+        let key = Key::new(at, self.scheduled);
+        self.slots[slot] = Some((key, event));
+        self.queue.push(Reverse((key, slot)));
     }
 
     pub(super) fn pop(&mut self) -> Option<(Duration, Event)> {
-        let next_event = self.events.first_key_value().map(|(key, _)| *key);
-        while let Some(&Reverse((key, index))) = self.runs.peek()
-            && next_event.is_none_or(|event| key < event)
-        {
-            self.runs.pop();
-            if self.next_runs[index].take_if(|next| *next == key).is_some() {
-                return Some((key.0, Event::Run(index)));
+        loop {
+            let Reverse((key, slot)) = self.queue.pop()?;
+            if let Some((_, event)) = self.slots[slot].take_if(|(present, _)| *present == key) {
+                if slot >= self.runs {
+                    self.free.push(slot);
+                }
+                return Some((key.at(), event));
             }
         }
-        self.events.pop_first().map(|((at, _), event)| (at, event))
     }
 
     pub(super) fn has_frames(&self) -> bool {
-        self.events.values().any(|event| matches!(event, Event::Frame { .. }))
+        self.slots.iter().flatten().any(|(_, event)| matches!(event, Event::Frame { .. }))
     }
 }
 
