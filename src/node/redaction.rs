@@ -146,8 +146,12 @@ impl Redaction {
         let is_scheme = name == "Bearer";
         let quotes = [' ', '"', '\'', '\\'];
         let value = rest.trim_start_matches(quotes);
+        let before = text[..word.start].trim_end_matches(quotes);
+        // Node's `rawHeaders` has all names and values in one list.
+        let is_header =
+            || name.contains('-') || is_cookie(name) || name.eq_ignore_ascii_case("authorization");
         let begins_pair = rest.starts_with(['"', '\'', '\\'])
-            && text[..word.start].trim_end_matches(quotes).ends_with(['[', '(']);
+            && (before.ends_with(['[', '(']) || (before.ends_with(',') && is_header()));
         let value = match value.strip_prefix([':', '=']).or_else(|| value.strip_prefix("is ")) {
             Some(value) => value,
             None if is_scheme || name.starts_with('-') => value.strip_prefix(',').unwrap_or(value),

@@ -299,7 +299,7 @@ export class Exchange {
     } else if (this.#parent) {
       return this.#parent.modelHeaders();
     }
-    if (this.question.policy === "write-only") headers.push(["x-evalmesh-refresh", "1"]);
+    if (this.#isRefresh) headers.push(["x-evalmesh-refresh", "1"]);
     return headers;
   }
 
@@ -330,7 +330,7 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    if (!this.isMemoised || this.question.policy !== "write-only") return answer;
+    if (!this.isMemoised || !this.#isRefresh) return answer;
     try {
       // The node takes that for a failed refresh, and keeps the old answer.
       if (this.#hasGivenUp) await this.#forget();
@@ -406,6 +406,10 @@ export class Exchange {
     return this.#tool.isObserved && !this.isTaped;
   }
 
+  get #isRefresh(): boolean {
+    return this.question.policy === "write-only";
+  }
+
   get isTaped(): boolean {
     return this.#tape !== undefined;
   }
@@ -467,19 +471,32 @@ export class Exchange {
       // The miss of a former key is not another one of the run.
       "=probe": this.#former && "yes",
     };
-    const mayRepeat = this.#parent && this.question.policy !== "write-only";
+    const mayRepeat = this.#parent && (!this.#isRefresh || this.#parent.#isRefresh);
     const waited = String(Math.floor(now() - this.#started));
     const mayJoin = tool.isStream && !isResumed && this.#items.length === 0;
     const had = mayJoin ? String(this.delivered.items.length) : undefined;
     const repeated = { "=digest": mayRepeat ? "yes" : undefined, "=waited": waited, "=items": had };
     const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...repeated };
-    if (outer?.isMemoised) this.#made = { request: this.question.replayed, env };
+    const started = this.#started;
+    if (outer?.isMemoised) this.#made = { request: this.question.replayed, env, started };
     // The node passes settings on only from a caller that has its claim.
     const rest = JSON.stringify({ env, ...(parent ? { parent } : this.#inherited) });
     return `{${this.#former ?? this.question.request},${rest.slice(1)}`;
   }
 
+  /** A node does not know which calls enclose each other above a claim that was lost. */
+  #checkForCircle(): void {
+    let isUnknown = false;
+    for (let run = this.#parent; run && this.isMemoised; run = run.#parent) {
+      isUnknown ||= run.#isLost;
+      if (isUnknown && !run.isClosed && run.question.request === this.question.request) {
+        throw new EvalmeshError("node", `\`${this.#tool.name}\` is called in a circle`);
+      }
+    }
+  }
+
   async #open(): Promise<Response> {
+    this.#checkForCircle();
     const parent = this.#parent;
     const claim = parent && parent.#claim;
     try {
@@ -641,7 +658,7 @@ export class Exchange {
 
   async #commit(json: string): Promise<End | undefined> {
     if (this.#isVolatile) await this.#tell("read", '{"kind":"volatile"}');
-    await this.#tell(`commit?${this.pauses.stop()}`, `{"value":${json}}`);
+    await this.#tell(`commit?${this.pauses.query()}`, `{"value":${json}}`);
     return this.#response && this.#end();
   }
 }

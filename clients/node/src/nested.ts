@@ -5,6 +5,7 @@ import { isAbsolute } from "node:path";
 import { type Definition, type Options, describe, keysOf, registry } from "./definition.js";
 import { warnOnce } from "./errors.js";
 import { type Address, postTo } from "./node.js";
+import { now } from "./pauses.js";
 import { moduleFingerprint } from "./paths.js";
 import { type Run, TOOL_PREFIX, type Variant } from "./variants.js";
 
@@ -110,6 +111,7 @@ export interface Made {
   /** Its request with the policy `replay`, as JSON without braces. */
   request: string;
   env: Record<string, unknown>;
+  started: number;
   digest?: string;
 }
 
@@ -120,6 +122,7 @@ export async function repeat(
   valueOf: (name: string) => string | null,
 ): Promise<boolean> {
   if (!made.digest) return false;
+  made.env["=waited"] = (now() - made.started).toFixed();
   const rest = JSON.stringify({ env: made.env, parent: claim.id });
   const response = await postTo(claim.address, "/v1/calls", `{${made.request},${rest.slice(1)}`);
   let event;

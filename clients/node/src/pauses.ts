@@ -39,11 +39,15 @@ export class Pauses {
   }
 
   /** Returns what a commit tells the node. */
-  stop(): string {
+  query(): string {
     this.#beat();
+    return `paused=${this.#millis.toFixed()}&ran=${(this.#since - this.#began).toFixed()}`;
+  }
+
+  /** Not at a commit, which another node may have to get later. */
+  stop(): void {
     clearInterval(this.#timer);
     this.#timer = undefined;
-    return `paused=${this.#millis.toFixed()}&ran=${(this.#since - this.#began).toFixed()}`;
   }
 
   #beat(): void {

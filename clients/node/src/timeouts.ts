@@ -285,12 +285,21 @@ function listenersOf(signal: AbortSignal): object[] {
   }
 }
 
+/** An iterator can be read only once. */
+function* noting<T>(items: Iterable<T>, seen: T[]): Generator<T> {
+  for (const item of items) {
+    seen.push(item);
+    yield item;
+  }
+}
+
 function wrapRaces(): void {
   for (const name of ["race", "any"] as const) {
     const apply = (race: () => unknown, kind: unknown, args: unknown[]): Promise<unknown> => {
-      const first = Reflect.apply(race, kind, args) as Promise<unknown>;
       const run = running();
-      const entries = Array.isArray(args[0]) ? (args[0] as object[]) : [];
+      const entries: object[] = [];
+      const given = run?.isMemoised ? [noting(args[0] as Iterable<object>, entries)] : args;
+      const first = Reflect.apply(race, kind, given) as Promise<unknown>;
       if (!run?.isMemoised || !mayDropCall(entries, run.timing)) return first;
       return first.finally(run.timing.beginRace());
     };

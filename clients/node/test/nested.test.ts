@@ -207,6 +207,7 @@ test("a tool of another copy of the package keeps its caller from being cached",
 test("a timeout is not cached, although its call ends before the tool", async () => {
   const waits: Record<string, (call: Promise<unknown>) => Promise<unknown>> = {
     race: (call) => Promise.race([call, setTimeout(1)]),
+    iterator: (call) => Promise.race([call, Promise.resolve()].values()),
     rejection: (call) =>
       new Promise((resolve, reject) => {
         globalThis.setTimeout(() => reject(new Error("too slow")), 1);

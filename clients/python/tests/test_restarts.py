@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from evalmesh import _node, _resume, tool
+from evalmesh import Error, _node, _resume, tool
 
 
 @pytest.mark.parametrize("seconds", [0, 1.5 * _resume.CHECK_SECONDS])
@@ -23,3 +23,49 @@ def test_a_run_that_ends_right_after_its_node_is_resumed_once(mortal, monkeypatc
 
     assert model.answer().id
     assert resumed == [True]
+
+
+def test_an_inner_answer_that_has_expired_since_is_still_part_of_the_run(mortal):
+    price = tool(observed=True, name="price", max_age=0.2)(lambda: time.time())
+
+    @tool(observed=True, version=1, key=None)
+    def quote():
+        found = price()
+        time.sleep(0.3)
+        mortal()
+        return found
+
+    first = quote.answer()
+    assert first.id
+    assert quote() > first.value
+
+
+@pytest.mark.parametrize("is_session", [True, False])
+def test_a_session_that_records_anew_outlasts_its_node(mortal, monkeypatch, is_session):
+    if is_session:
+        monkeypatch.setenv("EVALMESH_TAPE_POLICY", "write-only")
+    own = {} if is_session else {"policy": "write-only"}
+    clock = tool(observed=True, name="clock", **own)(lambda: time.time())
+
+    @tool(observed=True, version=1, key=None)
+    def stamp():
+        found = clock()
+        mortal()
+        return found
+
+    first = stamp()
+    monkeypatch.delenv("EVALMESH_TAPE_POLICY", raising=False)
+    assert (stamp() == first) == is_session
+
+
+def test_a_circle_is_the_same_error_after_the_node_has_ended(mortal):
+    @tool(observed=True, version=1, key=None)
+    def again(ends_node):
+        if ends_node:
+            mortal()
+        return again(ends_node)
+
+    for ends_node in (False, True):
+        with pytest.raises(Error, match="in a circle") as raised:
+            again(ends_node)
+        assert raised.value.kind == "node"

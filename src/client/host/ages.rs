@@ -29,7 +29,18 @@ impl Host {
 
     /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
     pub(crate) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
+        self.was_fresh(id, answer, Duration::ZERO).await
+    }
+
+    /// As [`Self::is_fresh`], for a call that began so long ago.
+    pub(crate) async fn was_fresh(
+        &self,
+        id: ContentId,
+        answer: Digest,
+        ago: Duration,
+    ) -> Result<bool, EvalError> {
         let Some(max_age) = self.settings.max_age else { return Ok(true) };
+        let max_age = max_age.saturating_add(ago);
         for polls in 0..MAX_POLLS {
             let found = match self.call_if_known(calls::accepted_time(id, self.accepted())).await? {
                 // The node has waited for its writes, so this one has failed.

@@ -218,7 +218,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     return Ok(Found::alone(question, true));
                 }
                 _ if question.request.class != Class::Observed => {
-                    return Box::pin(Box::pin(self.claim_anew(hit, asked))).await;
+                    return Box::pin(self.claim_anew(hit, asked)).await;
                 }
                 Verdict::TooOld => earliest,
                 Verdict::Outdated | Verdict::Uncheckable => {

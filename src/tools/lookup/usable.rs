@@ -85,7 +85,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let Hit { question, answer } = hit;
         let is_fresh = answer.origin == Origin::Computed
             || self.host.age_limit().is_none()
-            || self.host.is_fresh(question.id, answer.reply.answer()).await?;
+            || self.host.was_fresh(question.id, answer.reply.answer(), self.waited).await?;
         if is_fresh { self.judge_recent(answer, asked).await } else { Ok(Verdict::TooOld) }
     }
 

@@ -80,6 +80,7 @@ fn redaction_removes_what_looks_like_a_secret_and_nothing_else() {
             r#"[["x-api-key","a"],["Cookie","b=1; c"]]"#,
             r#"[["x-api-key","<secret>"],["Cookie","<secret>"]]"#,
         ),
+        (r#"["Host","a","x-api-key","b"]"#, r#"["Host","a","x-api-key","<secret>"]"#),
         (r#"{"name":"Cookie","value":"a b"}"#, r#"{"name":"Cookie","value":"<secret>"}"#),
         ("{key: token, type: text, value: a}", "{key: token, type: text, value: <secret>}"),
         ("Ocp-Apim-Subscription-Key: a", "Ocp-Apim-Subscription-Key: <secret>"),

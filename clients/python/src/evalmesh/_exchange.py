@@ -199,6 +199,8 @@ class Exchange(Lookup):
             outcome = await self._tell("read", read, self._blocking)
             self._is_volatile |= outcome is None or outcome.get("value") != value
         for made in self._calls:
+            # Such a tool always runs, unless the whole session records anew.
+            self._is_volatile |= made.body.get("policy") == "write-only" != self._policy
             if self._claim and not self._is_volatile:
                 is_same = await made.repeat(self._claim, self._variable, self._blocking)
                 self._is_volatile |= not is_same

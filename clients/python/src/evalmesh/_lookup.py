@@ -238,11 +238,22 @@ class Lookup:
             if name in ("item", "claim", "end"):
                 return name, data
 
+    def _check_for_circle(self) -> None:
+        """A node does not know which calls enclose each other above a claim that was lost."""
+        is_unknown = False
+        for run in self.stack()[1:] if self._parent and self.is_memoised else ():
+            is_unknown |= run._is_lost
+            is_same = is_unknown and not run.is_closed and run.request == self.request
+            # `1` and `True` are equal, but different arguments.
+            if is_same and repr(run.request["arguments"]) == repr(self.request["arguments"]):
+                raise Error(f"`{self.tool.name}` is called in a circle", "node")
+
     async def _open(self) -> Connection:
+        self._check_for_circle()
         body = self._body()
         if self._made:
             body["env"]["=waited"] = str(int((_pauses.now() - self._started) * 1000))
-        self._made = _nested.Made(self.request | {"env": body["env"]})
+        self._made = _nested.Made(self.request | {"env": body["env"]}, self._started)
         if self.holds_up:
             body["env"] = body["env"] | {"=holds-up": self.holds_up}
         if self.tool.is_stream and not self._items:

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from . import _argument_code, _http, _inputs, _results, _variants
+from . import _argument_code, _http, _inputs, _pauses, _results, _variants
 from ._definition import Definition, Request, with_environment
 from ._runs import Run
 from ._values import to_json
@@ -125,6 +125,7 @@ class Made:
     """A nested call, kept in case the node ends before its caller does."""
 
     body: dict[str, Any]
+    started: float
     digest: str | None = None
 
     def changed_since(self, outer: "Made | None") -> list[str]:
@@ -137,12 +138,13 @@ class Made:
         self, claim: tuple[_http.Address, str], value: Callable[[str], str | None], blocking: bool
     ) -> bool:
         """Makes the caller's new claim depend on it. Returns whether its answer is the same."""
-        if not self.digest or self.body.get("policy") in ("write-only", "disabled"):
+        if not self.digest or self.body.get("policy") == "disabled":
             return False
         address, parent = claim
         body = self.body.copy()
         body |= {"parent": parent, "policy": "replay", "stream": False}
         while True:
+            body["env"]["=waited"] = str(int((_pauses.now() - self.started) * 1000))
             response = await _http.post(address, "/v1/calls", body, blocking)
             try:
                 name, data = await response.event()

@@ -1,0 +1,59 @@
+/** The node of a payer ends during its run. */
+
+import { deepEqual, equal, ok, rejects } from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { writeFileSync } from "node:fs";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+
+import { type Call, type Tool, tool } from "evalmesh";
+
+import { PROGRAM, mortalNode, ran } from "./support.js";
+
+const PAID = { observed: true, version: 1, key: null };
+
+test("a run that was retracted stays so on the next node", async () => {
+  const kill = await mortalNode();
+  writeFileSync("file", "");
+  async function read(call: Call): Promise<number> {
+    await call.readText("file");
+    if (ran.push(1) > 1) return 2;
+    execFileSync(PROGRAM, ["forget", "--path", "file"], { stdio: "ignore" });
+    // The next node is told of these before the commit, which takes time.
+    for (let number = 0; number < 300; number++) await call.exists(String(number));
+    await kill();
+    return 1;
+  }
+  const reader = tool("retracted reader", read, PAID);
+  deepEqual([await reader(), await reader()], [1, 2]);
+});
+
+test("an inner answer that has expired since is still part of the run", async () => {
+  const kill = await mortalNode();
+  const price = tool("price", () => ran.push(1), { ...PAID, maxAge: 0.2 });
+  const slowly = async () => (await setTimeout(300, await price()), await kill(), ran.length);
+  const quote = tool("quote", slowly, PAID);
+  ok((await quote.answer()).id);
+  equal(await quote(), 2);
+});
+
+test("a session that records anew outlasts its node", async () => {
+  const kill = await mortalNode();
+  const count = tool("count", () => ran.push(1), PAID);
+  const outer = tool("of count", async () => (await count(), await kill(), ran.push(1)), PAID);
+  process.env.EVALMESH_TAPE_POLICY = "write-only";
+  await outer().finally(() => delete process.env.EVALMESH_TAPE_POLICY);
+  equal(await outer(), 2);
+});
+
+test("a circle is the same error after the node has ended", async () => {
+  const kill = await mortalNode();
+  async function recurse(_: Call, endsNode: boolean): Promise<void> {
+    if (endsNode) await kill();
+    return again(endsNode);
+  }
+  const again: Tool<[boolean], void> = tool("again", recurse, PAID);
+  for (const endsNode of [false, true]) {
+    await rejects(again(endsNode), { kind: "node", message: /in a circle/ });
+  }
+});
