@@ -56,7 +56,11 @@ impl Project {
 async fn another_node_replays_and_leaves_the_tape_alone() {
     let project = Project::new();
     let prompt = |text| {
-        let headers = json!([["X-Auth-Key", "hunter2"], { "name": "Cookie", "value": "hunter2" }]);
+        let headers = json!([
+            ["X-Auth-Key", "hunter2"],
+            ["Host", "a", "apikey", "hunter2"],
+            { "name": "Cookie", "value": "hunter2" },
+        ]);
         json!({ "messages": [{ "text": text }], "api_key": "hunter2hunter2", "headers": headers })
     };
     let (hello, model) = (prompt("hello"), project.model(Policy::Normal));

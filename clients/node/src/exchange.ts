@@ -489,7 +489,7 @@ export class Exchange {
     let isUnknown = false;
     for (let run = this.#parent; run && this.isMemoised; run = run.#parent) {
       isUnknown ||= run.#isLost;
-      if (isUnknown && !run.isClosed && run.question.request === this.question.request) {
+      if (isUnknown && !run.isClosed && run.question.isSameAs(this.question)) {
         throw new EvalmeshError("node", `\`${this.#tool.name}\` is called in a circle`);
       }
     }

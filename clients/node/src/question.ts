@@ -1,6 +1,7 @@
 /** What a call asks the node, and whether a result still belongs to that question. */
 
 import { randomUUID } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
 
 import { withoutRoot } from "./constants.js";
 import { type Definition, describe, encodeArguments, keysOf, policyOf } from "./definition.js";
@@ -50,6 +51,15 @@ export class Question {
   /** The same for all calls that may wait for each other, as a refresh does for a run. */
   get withoutPolicy(): string {
     return this.#with(this.#identity.text, this.#keys, { policy: undefined, tape: this.#tape });
+  }
+
+  /** Whether both have one key and directory, whichever answers they accept. */
+  isSameAs(other: Question): boolean {
+    const keyOf = (it: Question) => {
+      const rules = { policy: undefined, max_age: undefined, accept: undefined, run: undefined };
+      return { ...(JSON.parse(`{${it.request}}`) as object), ...rules };
+    };
+    return this.arguments === other.arguments && isDeepStrictEqual(keyOf(this), keyOf(other));
   }
 
   /** The request that only looks the answer up. */

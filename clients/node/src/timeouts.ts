@@ -297,8 +297,9 @@ function wrapRaces(): void {
   for (const name of ["race", "any"] as const) {
     const apply = (race: () => unknown, kind: unknown, args: unknown[]): Promise<unknown> => {
       const run = running();
-      const entries: object[] = [];
-      const given = run?.isMemoised ? [noting(args[0] as Iterable<object>, entries)] : args;
+      const entries = Array.isArray(args[0]) ? (args[0] as object[]) : [];
+      const isOther = run?.isMemoised && entries !== args[0] && Symbol.iterator in Object(args[0]);
+      const given = isOther ? [noting(args[0] as Iterable<object>, entries)] : args;
       const first = Reflect.apply(race, kind, given) as Promise<unknown>;
       if (!run?.isMemoised || !mayDropCall(entries, run.timing)) return first;
       return first.finally(run.timing.beginRace());

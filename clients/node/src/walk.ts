@@ -249,7 +249,8 @@ export class Walk {
       const way = { name: `${owner}.${String(key)}` };
       const property: Record<string, unknown> = { ...Object.getOwnPropertyDescriptor(of, key) };
       const held = "value" in property ? [property.value] : [property.get, property.set];
-      return [String(key), ...held.map((it) => this.#value(it, way))];
+      const name = typeof key === "symbol" ? this.#value(key, way) : key;
+      return [name, ...held.map((it) => this.#value(it, way))];
     });
     return JSON.stringify(described);
   }

@@ -50,7 +50,7 @@ test("a circle is the same error after the node has ended", async () => {
   const kill = await mortalNode();
   async function recurse(_: Call, endsNode: boolean): Promise<void> {
     if (endsNode) await kill();
-    return again(endsNode);
+    return again.options({ maxAge: 5 })(endsNode);
   }
   const again: Tool<[boolean], void> = tool("again", recurse, PAID);
   for (const endsNode of [false, true]) {

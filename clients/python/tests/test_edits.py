@@ -152,6 +152,7 @@ FOLLOWED = {
     "inner constraint": PYDANTIC + "V = condecimal(max_digits=«1|2»)\n"
     "class A(BaseModel): a: list[V | Json[int]]" + USE,
     "type of a callback": "V = «int|str»\nclass A: a: collections.abc.Callable[[V], int]" + USE,
+    "sentinel for others": "B, C = object(), object()\nA = «B|C»" + USE,
 }
 KEPT = {
     "order of a shared key": "B = {«'a': 1, 'b': 2|'b': 2, 'a': 1»}\n"
@@ -205,6 +206,7 @@ WARNED = [
 ]
 # The second text runs after the first call, as a later cell of a notebook does.
 CHANGED = [
+    ("class B(property): pass\nclass A: b = B(len)\nA.b.unit = 1" + USE, "A.b.unit = 2"),
     ("import pkg as A" + USE + "\n# pkg/__init__.py", "A.b = 1"),
     ("def A(): pass" + USE, "A.b = 1"),
     (

@@ -63,7 +63,7 @@ def test_a_circle_is_the_same_error_after_the_node_has_ended(mortal):
     def again(ends_node):
         if ends_node:
             mortal()
-        return again(ends_node)
+        return again.options(max_age=5)(ends_node)
 
     for ends_node in (False, True):
         with pytest.raises(Error, match="in a circle") as raised:

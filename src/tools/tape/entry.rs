@@ -62,9 +62,16 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
             "<secret>".into()
         }
         Json::Array(items) => {
-            let item = |(at, item)| {
-                let field = header.as_deref().filter(|_| at == 1).unwrap_or(field);
-                redacted(host, field, item, levels - 1)
+            // Node's `rawHeaders` has all names and values in one list.
+            let is_name = |it: &&str| {
+                !it.contains(char::is_whitespace) && host.redaction_rules().is_secret_field(it)
+            };
+            let mut previous = None;
+            let item = |(at, item): (usize, Json)| {
+                let name =
+                    if at == 1 && header.is_some() { header.clone() } else { previous.take() };
+                previous = item.as_str().filter(|it| at % 2 == 0 && is_name(it)).map(str::to_owned);
+                redacted(host, name.as_deref().unwrap_or(field), item, levels - 1)
             };
             items.into_iter().enumerate().map(item).collect()
         }

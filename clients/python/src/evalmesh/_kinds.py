@@ -143,6 +143,13 @@ def is_frozen(kind: Any) -> bool:
     return issubclass(kind, (str, int, float, bytes, tuple, frozenset))
 
 
+def first_name(sentinel: object, names: dict[str, Any]) -> str:
+    """What a global `object()` is called in a module that these globals have, or else in them."""
+    modules = [vars(it) for it in list(names.values()) if type(it) is types.ModuleType]
+    variables = (pair for scope in (*modules, names) for pair in list(scope.items()))
+    return next((name for name, value in variables if value is sentinel), "")
+
+
 def module_name(value: Any) -> str:
     return str(getattr(value, "__module__", None) or "")
 

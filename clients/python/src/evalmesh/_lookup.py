@@ -243,9 +243,7 @@ class Lookup:
         is_unknown = False
         for run in self.stack()[1:] if self._parent and self.is_memoised else ():
             is_unknown |= run._is_lost
-            is_same = is_unknown and not run.is_closed and run.request == self.request
-            # `1` and `True` are equal, but different arguments.
-            if is_same and repr(run.request["arguments"]) == repr(self.request["arguments"]):
+            if is_unknown and not run.is_closed and _nested.is_same(run.request, self.request):
                 raise Error(f"`{self.tool.name}` is called in a circle", "node")
 
     async def _open(self) -> Connection:

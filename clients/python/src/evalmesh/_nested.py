@@ -120,6 +120,14 @@ def inherited(request: dict[str, Any], outer: dict[str, Any]) -> dict[str, Any]:
     return settings
 
 
+def is_same(request: dict[str, Any], other: dict[str, Any]) -> bool:
+    """Whether both have one key and directory, whichever answers they accept."""
+    rules = dict.fromkeys(("policy", "max_age", "accept"))
+    # `1` and `True` are equal, but different arguments.
+    texts = (repr((it["arguments"], it.get("keys"))) for it in (request, other))
+    return request | rules == other | rules and len(set(texts)) == 1
+
+
 @dataclasses.dataclass
 class Made:
     """A nested call, kept in case the node ends before its caller does."""

@@ -324,7 +324,7 @@ class Walk:
         if kind in (staticmethod, classmethod):
             return f"{kind.__name__}({self._value(value.__func__, way)})"
         if issubclass(kind, property):
-            held = attributes(value)
+            held = {it: self.bindings.attribute(value, it) for it in attributes(value)}
             added = "" if kind is property else self._class(kind, way) + self.values(held, way)
             return f"property({self._value((value.fget, value.fset, value.fdel), way)}){added}"
         if kind in (functools.cached_property, functools.singledispatchmethod):
@@ -461,7 +461,8 @@ class Walk:
         # Built-in names are left out, since compilers add and remove uses of them.
         if value is ABSENT or name == "__name__":
             return ""
-        return f"{name}={self._attributes(value, chain[1:], way)}"
+        origin = _kinds.first_name(value, names) if type(value) is object else ""
+        return f"{name}={origin}{self._attributes(value, chain[1:], way)}"
 
     def _attributes(self, value: Any, chain: tuple[str, ...], way: Way) -> str:
         if not chain or not issubclass(type(value), types.ModuleType):
