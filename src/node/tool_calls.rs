@@ -218,7 +218,7 @@ impl Node {
     }
 
     /// Gives the runs that have outlived a killed node the first turn.
-    pub(super) fn expect_resumed_claims(&self) {
+    pub(crate) fn expect_resumed_claims(&self) {
         let until = self.inner.clock.now() + RESUMING_TIME;
         self.inner.evaluators.tools.resuming_until.get_or_init(|| until);
     }

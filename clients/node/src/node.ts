@@ -14,6 +14,8 @@ import { SILENCE_MILLIS, Unresponsive, checkNotSilent, whileAlive } from "./live
 const START_MILLIS = 60_000;
 /** After a failed start, calls run plainly for so long before the next attempt. */
 const RETRY_MILLIS = 5_000;
+/** A node may end right after it has told its address. */
+const MAX_RESTARTS = 2;
 
 export interface Address {
   url: string;
@@ -100,22 +102,22 @@ export async function post(path: string, body: Body): Promise<Response> {
   const { EVALMESH, EVALMESH_DATA, EVALMESH_API_URL: url, EVALMESH_API_TOKEN } = process.env;
   if (url) return postTo({ url, token: EVALMESH_API_TOKEN ?? "" }, path, body);
   const settings = JSON.stringify([EVALMESH, EVALMESH_DATA]);
-  const known = addresses.get(settings);
-  if (known) {
-    const address = await known;
+  let tried: Promise<Address> | undefined;
+  for (let restarts = 0; ; restarts++) {
+    let found = addresses.get(settings);
+    if (!found || found === tried) {
+      addresses.set(settings, (found = start(EVALMESH || defaultProgram())));
+      found.catch(() => setTimeout(() => addresses.delete(settings), RETRY_MILLIS).unref());
+    }
+    tried = found;
+    const address = await found;
     try {
       return await postTo(address, path, body);
     } catch (error) {
-      if (error instanceof Unresponsive) throw error;
+      if (error instanceof Unresponsive || restarts === MAX_RESTARTS) throw error;
       if (!hasKind(error, "unavailable", "unauthorized")) throw error;
     }
   }
-  let address = addresses.get(settings);
-  if (!address || address === known) {
-    addresses.set(settings, (address = start(EVALMESH || defaultProgram())));
-    address.catch(() => setTimeout(() => addresses.delete(settings), RETRY_MILLIS).unref());
-  }
-  return postTo(await address, path, body);
 }
 
 /** The program that a package may have beside this client, else the one on the PATH. */

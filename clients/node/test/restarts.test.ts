@@ -57,3 +57,12 @@ test("a circle is the same error after the node has ended", async () => {
     await rejects(again(endsNode), { kind: "node", message: /in a circle/ });
   }
 });
+
+test("the node may end before the first request", async () => {
+  await mortalNode();
+  const script = `"${PROGRAM}" "$@"; if mkdir stopped; then "${PROGRAM}" stop >&2; fi`;
+  writeFileSync("stopping", `#!/bin/sh\n${script}`, { mode: 0o755 });
+  process.env.EVALMESH = "./stopping";
+  const first = tool("first", () => 1, PAID).answer();
+  ok((await first.finally(() => (process.env.EVALMESH = PROGRAM))).id);
+});

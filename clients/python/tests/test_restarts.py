@@ -69,3 +69,9 @@ def test_a_circle_is_the_same_error_after_the_node_has_ended(mortal):
         with pytest.raises(Error, match="in a circle") as raised:
             again(ends_node)
         assert raised.value.kind == "node"
+
+
+def test_the_node_may_end_before_the_first_request(mortal, monkeypatch):
+    ask = _node._ask_program
+    monkeypatch.setattr(_node, "_ask_program", lambda: (ask(), mortal())[0])
+    assert tool(observed=True)(lambda: 1).answer().id

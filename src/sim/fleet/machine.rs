@@ -46,6 +46,8 @@ pub(super) struct Machine<'a> {
     clients: Option<Process<'static>>,
     /// The connections of clients that the node has not accepted yet.
     backlog: Arc<Mutex<Vec<DuplexStream>>>,
+    /// Whether the last node has ended without a shutdown.
+    was_killed: bool,
     pub(super) agents: Vec<Program>,
     pub(super) paused_until: Duration,
     /// Whether the loop of the node is left alone; see `world/idle`.
@@ -89,6 +91,7 @@ impl<'a> Machine<'a> {
             running: None,
             clients: None,
             backlog: Arc::default(),
+            was_killed: false,
             agents: Vec::new(),
             paused_until: Duration::ZERO,
             is_dozing: false,
@@ -134,6 +137,9 @@ impl<'a> Machine<'a> {
         let builder = Node::builder().jobs(jobs).memory_budget(scenario.disk.ram * 1024);
         let (index, mut process) = (self.index, self.process(Some(self.index)));
         let node = process.enter(|| SteppedNode::start(configure(index, builder), parts, adapt))?;
+        if self.was_killed && self.clients.is_some() {
+            process.enter(|| node.node().expect_resumed_claims());
+        }
         self.running = Some(Running {
             process,
             node,
@@ -171,7 +177,7 @@ impl<'a> Machine<'a> {
         if let Some(Running { process, node, .. }) = self.running.as_mut().filter(|_| is_clean) {
             process.enter(|| node.recorder.flush());
         }
-        self.running = None;
+        (self.running, self.was_killed) = (None, !is_clean);
     }
 
     /// Ends all processes.

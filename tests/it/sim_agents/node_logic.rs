@@ -232,3 +232,24 @@ fn a_node_that_starts_while_the_fleet_dozes_is_not_delayed() {
         assert!(call.join().await);
     });
 }
+
+#[test]
+fn a_caller_who_comes_right_after_a_second_kill_joins_the_payer() {
+    async fn slow(_: Call, (): ()) -> Result<(), ToolError> {
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        Ok(())
+    }
+    async fn agent(node: Host) {
+        node.tool("slow", 1, slow).observed().call(&()).await.expect("an answer");
+    }
+    sim::fleet(3).daemons().seeds(3).run(async |fleet| {
+        let payer = fleet.spawn(0, agent);
+        for _ in 0..2 {
+            fleet.sleep(Duration::from_secs(5)).await;
+            fleet.kill_node(0);
+        }
+        fleet.spawn(0, agent).join().await;
+        payer.join().await;
+        assert_eq!(fleet.evaluations("slow"), 1);
+    });
+}

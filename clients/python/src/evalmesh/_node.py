@@ -18,6 +18,8 @@ _START_SECONDS = 60
 _QUIET_SECONDS = 20
 # After a failed start, calls run plainly for so long before the next attempt.
 _RETRY_SECONDS = 5
+# A node may end right after it has told its address.
+_MAX_RESTARTS = 2
 
 _lock = threading.Lock()
 _addresses: dict[tuple[str | None, ...], Address] = {}
@@ -31,19 +33,25 @@ async def post(path: str, body: Body, blocking: bool) -> Connection:
         address = parse(url, variable("EVALMESH_API_TOKEN", ""))
         return await _http.post(address, path, body, blocking)
     settings = (variable("EVALMESH"), variable("EVALMESH_DATA"))
-    if known := _addresses.get(settings):
+    address = _addresses.get(settings) or await _started(settings, None, blocking)
+    for _ in range(_MAX_RESTARTS):
         try:
-            return await _http.post(known, path, body, blocking)
+            return await _http.post(address, path, body, blocking)
         except Unresponsive:
             raise
         except Error as error:
             if not isinstance(error, Unavailable) and error.kind != "unauthorized":
                 raise
-    if blocking:
-        address = _start(settings, known)
-    else:
-        address = await _http.on_own_thread(_start, settings, known)
+        address = await _started(settings, address, blocking)
     return await _http.post(address, path, body, blocking)
+
+
+async def _started(
+    settings: tuple[str | None, ...], failed: Address | None, blocking: bool
+) -> Address:
+    if blocking:
+        return _start(settings, failed)
+    return await _http.on_own_thread(_start, settings, failed)
 
 
 @functools.lru_cache(maxsize=8)
