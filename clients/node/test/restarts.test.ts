@@ -8,7 +8,7 @@ import { setTimeout } from "node:timers/promises";
 
 import { type Call, type Tool, tool } from "evalmesh";
 
-import { PROGRAM, mortalNode, ran } from "./support.js";
+import { PROGRAM, mortalNode, ran, useData } from "./support.js";
 
 const PAID = { observed: true, version: 1, key: null };
 
@@ -59,7 +59,7 @@ test("a circle is the same error after the node has ended", async () => {
 });
 
 test("the node may end before the first request", async () => {
-  await mortalNode();
+  useData();
   const script = `"${PROGRAM}" "$@"; if mkdir stopped; then "${PROGRAM}" stop >&2; fi`;
   writeFileSync("stopping", `#!/bin/sh\n${script}`, { mode: 0o755 });
   process.env.EVALMESH = "./stopping";
