@@ -175,7 +175,7 @@ impl SteppedRecorder {
     /// When [`Self::write`] has something to do.
     pub(crate) fn due(&mut self) -> Option<Instant> {
         if self.first.is_none()
-            && let Ok(op) = self.ops.try_recv()
+            && let Some(op) = self.ops.try_iter().next()
         {
             self.first = Some(op);
         }

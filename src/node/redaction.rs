@@ -148,8 +148,7 @@ impl Redaction {
         let value = rest.trim_start_matches(quotes);
         let before = text[..word.start].trim_end_matches(quotes);
         // Node's `rawHeaders` has all names and values in one list.
-        let is_header =
-            || name.contains('-') || is_cookie(name) || name.eq_ignore_ascii_case("authorization");
+        let is_header = || name.contains('-') || is_cookie(name) || Self::is_credential(name);
         let begins_pair = rest.starts_with(['"', '\'', '\\'])
             && (before.ends_with(['[', '(']) || (before.ends_with(',') && is_header()));
         let value = match value.strip_prefix([':', '=']).or_else(|| value.strip_prefix("is ")) {

@@ -28,11 +28,12 @@ impl Host {
     }
 
     /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
+    #[cfg(all(unix, feature = "cli"))]
     pub(crate) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
         self.was_fresh(id, answer, Duration::ZERO).await
     }
 
-    /// As [`Self::is_fresh`], for a call that began so long ago.
+    /// Whether an answer was within [`Self::max_age`] for a call that began so long ago.
     pub(crate) async fn was_fresh(
         &self,
         id: ContentId,

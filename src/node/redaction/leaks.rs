@@ -99,12 +99,17 @@ impl Redaction {
 
     /// Collects the secrets in the value of a field.
     fn find_in<'a>(&self, field: &str, json: &'a Json, found: &mut Vec<Cow<'a, str>>) {
-        // A list of words, such as `["password", "username"]`, has no digits.
-        if let Some((name, value)) = Self::as_header(json)
-            && (Self::is_credential(&name) || is_cookie(&name))
-            && has_digit(&Self::text_of(value).unwrap_or_else(|| value.to_string()))
-        {
-            self.find_in(&name, value, found);
+        let list = json.as_array().filter(|it| it.len() > 2).map_or(&[][..], Vec::as_slice);
+        let flat = list.as_chunks().0.iter().filter_map(|[name, value]| {
+            Some((name.as_str().filter(|it| !it.contains(char::is_whitespace))?.to_owned(), value))
+        });
+        for (name, value) in Self::as_header(json).into_iter().chain(flat) {
+            // A list of words, such as `["password", "username"]`, has no digits.
+            if (Self::is_credential(&name) || is_cookie(&name))
+                && has_digit(&Self::text_of(value).unwrap_or_else(|| value.to_string()))
+            {
+                self.find_in(&name, value, found);
+            }
         }
         if is_cookie(field) {
             found.extend(cookies_in(json).into_iter().map(Cow::Owned));

@@ -299,6 +299,7 @@ mod tests {
         for given in [
             json!({"cookies": {"id": "marlin123"}}),
             json!({"cookies": [{"name": "id", "value": "marlin123"}]}),
+            json!(["Host", "a", "x-api-key", "marlin123"]),
             json!(["Cookie: id=marlin123"]),
             json!([["x-api-key", ["marlin123"]]]),
         ] {
