@@ -17,6 +17,8 @@ export class Delivered {
   claim?: string;
   /** Those that must come again. */
   #due: unknown[] = [];
+  /** If set, it collects the items of another run, until this side gets a claim. */
+  others?: unknown[];
 
   constructor(private readonly tool: string) {}
 
@@ -40,6 +42,9 @@ export class Delivered {
 
   /** Follows an event of the node. Returns whether it is an item that is not to be passed on. */
   skips(name: string, data: unknown): boolean {
+    if (name === "claim") this.others = undefined;
+    if (name === "env" || name === "restart") this.others?.splice(0);
+    if (name === "item") this.others?.push(data);
     if (["env", "restart", "claim"].includes(name)) this.rewind();
     if (name === "joined") this.claim = (data as { claim: string }).claim;
     if (name === "end") this.end();

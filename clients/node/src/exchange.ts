@@ -370,6 +370,10 @@ export class Exchange {
         this.answer.id = end.id;
       } else if (end && !isStream) {
         this.answer = answerOf(name, end);
+      } else if (end && this.#isOwn(end, json)) {
+        this.answer.id = end.id;
+      } else if (end && this.delivered.others) {
+        warnOnce(`the items of \`${name}\` are not cached: another run was recorded first`);
       }
     } catch (error) {
       this.#giveUp(error);
@@ -496,6 +500,8 @@ export class Exchange {
   }
 
   async #open(): Promise<Response> {
+    // After its run, an ordinary call would wait for resumed ones, and a peer would pay meanwhile.
+    if (this.answer && this.#isPaid) return post("/v1/calls", this.#body(true));
     this.#checkForCircle();
     const parent = this.#parent;
     const claim = parent && parent.#claim;
@@ -637,12 +643,9 @@ export class Exchange {
       if (!hasKind(error, "unavailable")) throw error;
     }
     this.#hangUp();
-    [this.#response, this.#resumed] = [await this.#resumed, undefined];
-    // An ordinary call would wait for resumed ones, and a peer would pay meanwhile.
-    if (this.#isPaid) this.#response ??= await post("/v1/calls", this.#body(true));
-    const end = await this.#end();
-    this.#isLost = end !== undefined;
-    if (end) return end;
+    const end = await this.#askNextNode(json);
+    this.#isLost = !this.#claim;
+    if (this.#isLost) return end;
     for (const [read, first] of this.#reads) {
       const second = await this.#tell("read", JSON.stringify(read));
       if (!isDeepStrictEqual(second?.value, (await first).value)) this.#isVolatile = true;
@@ -654,6 +657,35 @@ export class Exchange {
     }
     for (const item of this.#items) await this.#tell("items", `{"items":[${item}]}`);
     return this.#commit(json);
+  }
+
+  /** Gets a claim, or else returns an answer if that can stand for this run. */
+  async #askNextNode(json: string): Promise<End | undefined> {
+    [this.#response, this.#resumed] = [await this.#resumed, undefined];
+    // A hit during the run may be for other files, or retracted by now.
+    if (this.#response && !(await this.#end())) return undefined;
+    this.delivered.others = [];
+    const end = await this.#end();
+    if (!end || this.#isVolatile) return undefined;
+    for (const [{ kind, path }, first] of this.#reads) {
+      const second = await (path === undefined ? first : readLocally(this.#dir, kind, path));
+      if (!isDeepStrictEqual(second.value, (await first).value)) return undefined;
+    }
+    if (this.#isOwn(end, json)) return end;
+    if (this.#tool.isStream && this.isTaped && (this.question.policy ?? "normal") === "normal") {
+      // A replay must give the items that the consumer has got.
+      await this.#forget();
+      this.delivered.others = [];
+      return this.#end();
+    }
+    // Only observations can differ for the same inputs.
+    return this.#tool.isObserved ? end : undefined;
+  }
+
+  /** Whether another run is known to have the items and the result of this one. */
+  #isOwn(end: End, json: string): boolean {
+    const other = JSON.stringify([this.delivered.others, end.value]);
+    return "value" in end && other === `[[${this.#items.join()}],${json}]`;
   }
 
   async #commit(json: string): Promise<End | undefined> {

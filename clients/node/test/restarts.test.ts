@@ -8,7 +8,7 @@ import { setTimeout } from "node:timers/promises";
 
 import { type Call, type Tool, tool } from "evalmesh";
 
-import { PROGRAM, mortalNode, ran, useData } from "./support.js";
+import { PROGRAM, collect, mortalNode, ran, useData } from "./support.js";
 
 const PAID = { observed: true, version: 1, key: null };
 
@@ -65,4 +65,35 @@ test("the node may end before the first request", async () => {
   process.env.EVALMESH = "./stopping";
   const first = tool("first", () => 1, PAID).answer();
   ok((await first.finally(() => (process.env.EVALMESH = PROGRAM))).id);
+});
+
+test("a hit for other files during the run is not its answer", async () => {
+  const kill = await mortalNode();
+  async function read(call: Call): Promise<string> {
+    if ((await call.readText("file")) === "old") return "old";
+    writeFileSync("file", "old");
+    await setTimeout(3000, await kill());
+    writeFileSync("file", "new");
+    return "new";
+  }
+  const reader = tool("stashed reader", read, PAID);
+  for (const text of ["old", "new"]) {
+    writeFileSync("file", text);
+    equal(await reader(), text);
+  }
+  equal(await reader.options({ policy: "replay" })(), "new");
+});
+
+test("a tape has the items that the consumer has got", async () => {
+  const kill = await mortalNode();
+  process.env.EVALMESH_TAPE = "tape.jsonl";
+  const inner = tool("constant", () => 1, { pure: true });
+  async function* generate() {
+    yield ran.push(await inner());
+    if (ran.length === 2) await kill();
+  }
+  const tokens = tool("taped tokens", generate, PAID);
+  deepEqual(await collect(tokens()), [1]);
+  await inner.forget();
+  deepEqual([await collect(tokens()), await collect(tokens())], [[2], [2]]);
 });

@@ -1,8 +1,10 @@
 """The node of a payer ends during its run."""
 
 import time
+from pathlib import Path
 
 import pytest
+from support import python
 
 from evalmesh import Error, _node, _resume, tool
 
@@ -75,3 +77,61 @@ def test_the_node_may_end_before_the_first_request(mortal, monkeypatch):
     ask = _node._ask_program
     monkeypatch.setattr(_node, "_ask_program", lambda: (ask(), mortal())[0])
     assert tool(observed=True)(lambda: 1).answer().id
+
+
+def test_a_hit_for_other_files_during_the_run_is_not_its_answer(mortal):
+    @tool(observed=True, version=1, key=None)
+    def read(call):
+        if (text := call.read_text("file")) == "new":
+            Path("file").write_text("old")
+            mortal()
+            time.sleep(3)
+            Path("file").write_text("new")
+        return text
+
+    for text in ("old", "new"):
+        Path("file").write_text(text)
+        assert read() == text
+    assert read.options(policy="replay")() == "new"
+
+
+def test_a_tape_has_the_items_that_the_consumer_has_got(mortal, monkeypatch):
+    monkeypatch.setenv("EVALMESH_TAPE", "tape.jsonl")
+    inner, runs = tool(pure=True, name="inner")(lambda: 1), []
+
+    @tool(observed=True, version=1, key=None)
+    def tokens():
+        runs.append(inner())
+        yield len(runs)
+        if len(runs) == 2:
+            mortal()
+
+    assert list(tokens()) == [1]
+    inner.forget()
+    assert list(tokens()) == list(tokens()) == [2]
+
+
+def test_an_equal_stream_of_another_caller_counts_for_the_outer_tool(mortal):
+    options = {"pure": True, "version": 1, "identity": "test"}
+
+    @tool(**options, key=None)
+    def tokens():
+        mortal()
+        python(f"@evalmesh.tool(**{options}, key=None)\ndef tokens(): yield 'a'\nlist(tokens())")
+        yield "a"
+
+    assert tool(observed=True, version=1, key=None)(lambda: list(tokens())).answer().id
+
+
+@pytest.mark.parametrize("options", [{}, {"observed": True}])
+def test_a_run_that_has_changed_its_file_keeps_its_result(mortal, options):
+    @tool(**options, version=1, key=None)
+    def tidy(call):
+        if (text := call.read_text("file")) != "tidy":
+            Path("file").write_text("tidy")
+            mortal()
+        return text
+
+    for text in ("tidy", "messy"):
+        Path("file").write_text(text)
+        assert tidy() == text

@@ -14,6 +14,8 @@ class Delivered:
         self.items: list[Any] = []
         self.due: list[Any] = []
         """Those that must come again, the next one last."""
+        self.others: list[Any] | None = None
+        """If set, it collects those of another run, until this side gets a claim."""
 
     def rewind(self) -> None:
         self.due = self.items[::-1]
@@ -30,6 +32,9 @@ class Delivered:
         """Follows an event of the node. Returns whether it is an item that the caller has."""
         if name in ("env", "restart", "claim"):
             self.rewind()
+            self.others = None if name == "claim" or self.others is None else []
+        if name == "item" and self.others is not None:
+            self.others.append(data)
         if name == "end" and self.due:
             raise self.mismatch()
         return name == "item" and self.is_repeated(data)

@@ -17,7 +17,7 @@ from . import (
     _runs,
     _strays,
 )
-from ._call import Call
+from ._call import Call, read_locally
 from ._definition import Answer
 from ._errors import Error, Missing, Unavailable, warn_once
 from ._http import Connection
@@ -29,6 +29,7 @@ _TIMER = (
     "a timer fired or a wait was cut short during a nested call, or a task's result was left, as "
     "in a timeout; if it only sleeps or limits a rate, do that in the inner tool"
 )
+_OVERTAKEN = "another run was recorded first"
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
 
 
@@ -105,7 +106,7 @@ class Exchange(Lookup):
     async def commit(self, value: Any) -> Answer[Any]:
         """Records the result. If another caller was faster, its result counts."""
         self._delivered.end()
-        end = None
+        end, is_own = None, False
         # The caller of a plain function waits, so a change is the function's own.
         was_suspended = self.tool.is_async or self.tool.is_stream
         if was_suspended and (self._claim or self._is_lost) and self._has_other_arguments():
@@ -122,14 +123,19 @@ class Exchange(Lookup):
             self._warn_if_never_cached()
             await self._check_modules()
             try:
-                end = await self._record(await self._encode(value))
+                end = await self._record(data := await self._encode(value))
+                is_own = bool(end) and end.get("origin") == "computed" and not self._is_lost
+                if end and self.tool.is_stream and self._delivered.others is not None:
+                    is_own = self._is_own(end, data)
+                    if not is_own:
+                        warn_once(f"the items of `{self.tool.name}` are not cached: {_OVERTAKEN}")
             except (TypeError, Error) as error:
                 self._give_up(error)
         await self._forget_replaced()
         if end and (why := end.get("not_taped")):
             warn_once(f"a call of `{self.tool.name}` is not on the tape: {why}")
         self.answer = Answer(value, "computed", None)
-        if end and end.get("origin") == "computed" and not self._is_lost:
+        if end and is_own:
             self.answer = Answer(value, "computed", end["id"])
         elif end and not self.tool.is_stream:
             with contextlib.suppress(Error):
@@ -186,10 +192,8 @@ class Exchange(Lookup):
             self._hang_up()
             if self.began < _runs.last_fork() or self.pending.shared:
                 raise  # Only the lost node knew which tools a child process has asked.
-        if self._watch:
-            self._response = await self._claim_again(self._watch)
         try:
-            name, end = await self._next_claim_or_end()
+            name, end = await self._ask_next_node(data)
         except Missing:
             return None
         self._is_lost = name == "end"
@@ -207,6 +211,41 @@ class Exchange(Lookup):
         for item in self._items:
             await self._tell("items", {"items": [item]}, self._blocking)
         return await self._commit(data)
+
+    async def _ask_next_node(self, data: Any) -> tuple[str, Any]:
+        """Returns a `claim` or an `end`, which is `None` if it cannot stand for this run."""
+        if self._watch:
+            self._response, self._is_resumed = await self._claim_again(self._watch), True
+            # A hit during the run may be for other files, or retracted by now.
+            if (event := await self._next_claim_or_end())[0] == "claim":
+                return event
+        self._delivered.others = []
+        name, end = await self._next_claim_or_end()
+        if name == "claim":
+            return name, end
+        if self._is_volatile or self._has_other_files():
+            return name, None
+        if self._is_own(end, data):
+            return name, end
+        if self.tool.is_stream and self._is_taped() and self._policy in (None, "normal"):
+            # A replay must give the items that the consumer has got.
+            await self._forget()
+            self._delivered.others = []
+            return await self._next_claim_or_end()
+        # Only observations can differ for the same inputs.
+        return name, end if self.request["class"] == "observed" else None
+
+    def _has_other_files(self) -> bool:
+        return any(
+            read_locally(self.request["dir"], read["kind"], read["path"]).get("value") != value
+            for read, value in self._reads
+            if "path" in read
+        )
+
+    def _is_own(self, end: dict[str, Any], data: Any) -> bool:
+        """Whether another run is known to have the items and the result of this one."""
+        other, own = [self._delivered.others, end.get("value")], [self._items, data]
+        return "value" in end and to_json(other) == to_json(own)
 
     async def _claim_again(self, watch: _resume.Watch) -> Connection:
         """An ordinary call would wait for resumed ones, and a peer would pay meanwhile."""

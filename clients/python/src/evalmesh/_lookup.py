@@ -52,6 +52,8 @@ class Lookup:
     _is_volatile = False
     # Whether the claim ended during the run: the node exited, or another caller was faster.
     _is_lost = False
+    # Whether a paid run has ended, and asks the next node for a claim.
+    _is_resumed = False
     # Whether the request has the key of version 0.1.
     _is_former = False
     # Whether this side has abandoned the claim, while the node is still there.
@@ -247,6 +249,8 @@ class Lookup:
                 raise Error(f"`{self.tool.name}` is called in a circle", "node")
 
     async def _open(self) -> Connection:
+        if self._is_resumed:
+            return await _node.post("/v1/calls", self._body(is_resumed=True), self._blocking)
         self._check_for_circle()
         body = self._body()
         if self._made:
