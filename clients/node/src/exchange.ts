@@ -650,13 +650,20 @@ export class Exchange {
       const second = await this.#tell("read", JSON.stringify(read));
       if (!isDeepStrictEqual(second?.value, (await first).value)) this.#isVolatile = true;
     }
-    const valueOf = (name: string): string | null => variable(name, this.#tool, this.isTaped);
-    for (const made of this.#calls) {
-      if (!this.#claim || this.#isVolatile) break;
-      if (!(await repeat(made, this.#claim, valueOf))) this.#isVolatile = true;
+    if (this.#claim && !this.#isVolatile && !(await this.#repeatCalls())) this.#isVolatile = true;
+    if (this.#isVolatile && this.isMemoised && this.#isRefresh) {
+      const why = "its node has ended, and its inputs may have changed; refresh it again";
+      warnOnce(`an older answer of \`${this.#tool.name}\` may outlive its refresh: ${why}`);
     }
     for (const item of this.#items) await this.#tell("items", `{"items":[${item}]}`);
     return this.#commit(json);
+  }
+
+  /** Whether all nested calls still have their answers. */
+  async #repeatCalls(): Promise<boolean> {
+    const valueOf = (name: string): string | null => variable(name, this.#tool, this.isTaped);
+    for (const made of this.#calls) if (!(await repeat(made, this.#claim, valueOf))) return false;
+    return true;
   }
 
   /** Gets a claim, or else returns an answer if that can stand for this run. */
@@ -672,6 +679,7 @@ export class Exchange {
       if (!isDeepStrictEqual(second.value, (await first).value)) return undefined;
     }
     if (this.#isOwn(end, json)) return end;
+    if (!(await this.#repeatCalls())) return undefined;
     if (this.#tool.isStream && this.isTaped && (this.question.policy ?? "normal") === "normal") {
       // A replay must give the items that the consumer has got.
       await this.#forget();

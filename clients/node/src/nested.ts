@@ -4,7 +4,7 @@ import { isAbsolute } from "node:path";
 
 import { type Definition, type Options, describe, keysOf, registry } from "./definition.js";
 import { warnOnce } from "./errors.js";
-import { type Address, postTo } from "./node.js";
+import { type Address, post, postTo } from "./node.js";
 import { now } from "./pauses.js";
 import { moduleFingerprint } from "./paths.js";
 import { type Run, TOOL_PREFIX, type Variant } from "./variants.js";
@@ -115,16 +115,17 @@ export interface Made {
   digest?: string;
 }
 
-/** Makes the caller's new claim depend on a call. Returns whether its answer is the same. */
+/** Returns whether a call has the same answer. The caller's new claim comes to depend on it. */
 export async function repeat(
   made: Made,
-  claim: { address: Address; id: string },
+  claim: { address: Address; id: string } | undefined,
   valueOf: (name: string) => string | null,
 ): Promise<boolean> {
   if (!made.digest) return false;
   made.env["=waited"] = (now() - made.started).toFixed();
-  const rest = JSON.stringify({ env: made.env, parent: claim.id });
-  const response = await postTo(claim.address, "/v1/calls", `{${made.request},${rest.slice(1)}`);
+  const rest = JSON.stringify({ env: made.env, parent: claim?.id });
+  const send = claim ? postTo.bind(null, claim.address) : post;
+  const response = await send("/v1/calls", `{${made.request},${rest.slice(1)}`);
   let event;
   try {
     do event = await response.event();

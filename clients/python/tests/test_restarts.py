@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from support import python
 
-from evalmesh import Error, _node, _resume, tool
+from evalmesh import CacheWarning, Error, _node, _resume, tool
 
 
 @pytest.mark.parametrize("seconds", [0, 1.5 * _resume.CHECK_SECONDS])
@@ -135,3 +135,29 @@ def test_a_run_that_has_changed_its_file_keeps_its_result(mortal, options):
     for text in ("tidy", "messy"):
         Path("file").write_text(text)
         assert tidy() == text
+
+
+def test_a_taped_run_keeps_its_result_if_an_inner_file_has_changed(mortal):
+    read = tool(name="read")(lambda call: call.read_text("file"))
+
+    @tool(observed=True, version=1, key=None, tape="tape.jsonl")
+    def tidy():
+        if (text := read()) != "tidy":
+            Path("file").write_text("tidy")
+            mortal()
+        return text
+
+    for text in ("tidy", "messy"):
+        Path("file").write_text(text)
+        assert tidy() == text
+
+
+def test_a_refresh_warns_if_the_next_node_sees_other_files(mortal):
+    @tool(observed=True, version=1, key=None, policy="write-only")
+    def create(call):
+        call.exists("file")
+        Path("file").touch()
+        mortal()
+
+    with pytest.warns(CacheWarning, match="may outlive its refresh"):
+        create()

@@ -30,6 +30,7 @@ _TIMER = (
     "in a timeout; if it only sleeps or limits a rate, do that in the inner tool"
 )
 _OVERTAKEN = "another run was recorded first"
+_MOVED = "its node has ended, and its inputs may have changed; refresh it again"
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
 
 
@@ -208,6 +209,8 @@ class Exchange(Lookup):
             if self._claim and not self._is_volatile:
                 is_same = await made.repeat(self._claim, self._variable, self._blocking)
                 self._is_volatile |= not is_same
+        if self._is_volatile and self.is_memoised and self._policy == "write-only":
+            warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {_MOVED}")
         for item in self._items:
             await self._tell("items", {"items": [item]}, self._blocking)
         return await self._commit(data)
@@ -227,6 +230,9 @@ class Exchange(Lookup):
             return name, None
         if self._is_own(end, data):
             return name, end
+        for made in self._calls:
+            if not await made.repeat(None, self._variable, self._blocking):
+                return name, None
         if self.tool.is_stream and self._is_taped() and self._policy in (None, "normal"):
             # A replay must give the items that the consumer has got.
             await self._forget()

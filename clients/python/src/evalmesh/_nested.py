@@ -1,12 +1,13 @@
 """What the node is told about the tools that ask each other. It travels among the variables."""
 
 import dataclasses
+import functools
 import os
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from . import _argument_code, _http, _inputs, _pauses, _results, _variants
+from . import _argument_code, _http, _inputs, _node, _pauses, _results, _variants
 from ._definition import Definition, Request, with_environment
 from ._runs import Run
 from ._values import to_json
@@ -143,17 +144,20 @@ class Made:
         return [k for k, v in now if not k.startswith("=") and before.get(k, v) != v]
 
     async def repeat(
-        self, claim: tuple[_http.Address, str], value: Callable[[str], str | None], blocking: bool
+        self,
+        claim: tuple[_http.Address, str] | None,
+        value: Callable[[str], str | None],
+        blocking: bool,
     ) -> bool:
-        """Makes the caller's new claim depend on it. Returns whether its answer is the same."""
+        """Returns whether its answer is the same. The caller's new claim comes to depend on it."""
         if not self.digest or self.body.get("policy") == "disabled":
             return False
-        address, parent = claim
+        post = functools.partial(_http.post, claim[0]) if claim else _node.post
         body = self.body.copy()
-        body |= {"parent": parent, "policy": "replay", "stream": False}
+        body |= {"parent": claim[1] if claim else None, "policy": "replay", "stream": False}
         while True:
             body["env"]["=waited"] = str(int((_pauses.now() - self.started) * 1000))
-            response = await _http.post(address, "/v1/calls", body, blocking)
+            response = await post("/v1/calls", body, blocking)
             try:
                 name, data = await response.event()
                 await response.drain()
