@@ -147,10 +147,8 @@ impl Redaction {
         let quotes = [' ', '"', '\'', '\\'];
         let value = rest.trim_start_matches(quotes);
         let before = text[..word.start].trim_end_matches(quotes);
-        // Node's `rawHeaders` has all names and values in one list.
-        let is_header = || name.contains('-') || is_cookie(name) || Self::is_credential(name);
         let begins_pair = rest.starts_with(['"', '\'', '\\'])
-            && (before.ends_with(['[', '(']) || (before.ends_with(',') && is_header()));
+            && (before.ends_with(['[', '(']) || (before.ends_with(',') && is_surely_header(name)));
         let value = match value.strip_prefix([':', '=']).or_else(|| value.strip_prefix("is ")) {
             Some(value) => value,
             None if is_scheme || name.starts_with('-') => value.strip_prefix(',').unwrap_or(value),
@@ -283,6 +281,13 @@ fn host_name() -> String {
     #[cfg(not(unix))]
     let name = std::env::var("COMPUTERNAME").unwrap_or_default();
     name.split('.').next().filter(|name| *name != "localhost").unwrap_or_default().to_owned()
+}
+
+/// Whether a name in a flat list, such as Node's `rawHeaders`, is followed by its value. `password`
+/// may be followed by the name of another column.
+fn is_surely_header(name: &str) -> bool {
+    let is_one_of = ["authorization", "cookie"].iter().any(|it| name.eq_ignore_ascii_case(it));
+    is_one_of || (name.contains('-') && !name.contains(char::is_whitespace))
 }
 
 /// Replaces ranges of a text. Those that overlap count as one.

@@ -101,7 +101,7 @@ impl Redaction {
     fn find_in<'a>(&self, field: &str, json: &'a Json, found: &mut Vec<Cow<'a, str>>) {
         let list = json.as_array().filter(|it| it.len() > 2).map_or(&[][..], Vec::as_slice);
         let flat = list.as_chunks().0.iter().filter_map(|[name, value]| {
-            Some((name.as_str().filter(|it| !it.contains(char::is_whitespace))?.to_owned(), value))
+            Some((name.as_str().filter(|it| super::is_surely_header(it))?.to_owned(), value))
         });
         for (name, value) in Self::as_header(json).into_iter().chain(flat) {
             // A list of words, such as `["password", "username"]`, has no digits.

@@ -295,6 +295,8 @@ mod tests {
         assert!(leaks(json!("sent id=marlin123")));
         assert!(leaks(json!(["sword", [1], "fish1"])));
         assert!(!leaks(json!("sent lang=en; Max-Age=31536000")));
+        let columns = json!(["id", "email", "password", "address_line1"]);
+        assert_eq!(leak(&host, &columns, &[], &columns.to_string().into()), None);
 
         for given in [
             json!({"cookies": {"id": "marlin123"}}),
