@@ -28,18 +28,18 @@ def test_a_run_that_ends_right_after_its_node_is_resumed_once(mortal, monkeypatc
 
 
 def test_an_inner_answer_that_has_expired_since_is_still_part_of_the_run(mortal):
-    price = tool(observed=True, name="price", max_age=0.2)(lambda: time.time())
+    price = tool(observed=True, name="expiring price", max_age=0.2)(lambda: time.time())
 
     @tool(observed=True, version=1, key=None)
-    def quote():
+    def late_quote():
         found = price()
         time.sleep(0.3)
         mortal()
         return found
 
-    first = quote.answer()
+    first = late_quote.answer()
     assert first.id
-    assert quote() > first.value
+    assert late_quote() > first.value
 
 
 @pytest.mark.parametrize("is_session", [True, False])
@@ -47,29 +47,29 @@ def test_a_session_that_records_anew_outlasts_its_node(mortal, monkeypatch, is_s
     if is_session:
         monkeypatch.setenv("EVALMESH_TAPE_POLICY", "write-only")
     own = {} if is_session else {"policy": "write-only"}
-    clock = tool(observed=True, name="clock", **own)(lambda: time.time())
+    clock = tool(observed=True, name="rerecorded clock", **own)(lambda: time.time())
 
     @tool(observed=True, version=1, key=None)
-    def stamp():
+    def restamp():
         found = clock()
         mortal()
         return found
 
-    first = stamp()
+    first = restamp()
     monkeypatch.delenv("EVALMESH_TAPE_POLICY", raising=False)
-    assert (stamp() == first) == is_session
+    assert (restamp() == first) == is_session
 
 
 def test_a_circle_is_the_same_error_after_the_node_has_ended(mortal):
     @tool(observed=True, version=1, key=None)
-    def again(ends_node):
+    def revolve(ends_node):
         if ends_node:
             mortal()
-        return again.options(max_age=5)(ends_node)
+        return revolve.options(max_age=5)(ends_node)
 
     for ends_node in (False, True):
         with pytest.raises(Error, match="in a circle") as raised:
-            again(ends_node)
+            revolve(ends_node)
         assert raised.value.kind == "node"
 
 
@@ -81,7 +81,7 @@ def test_the_node_may_end_before_the_first_request(mortal, monkeypatch):
 
 def test_a_hit_for_other_files_during_the_run_is_not_its_answer(mortal):
     @tool(observed=True, version=1, key=None)
-    def read(call):
+    def stashed(call):
         if (text := call.read_text("file")) == "new":
             Path("file").write_text("old")
             mortal()
@@ -91,36 +91,36 @@ def test_a_hit_for_other_files_during_the_run_is_not_its_answer(mortal):
 
     for text in ("old", "new"):
         Path("file").write_text(text)
-        assert read() == text
-    assert read.options(policy="replay")() == "new"
+        assert stashed() == text
+    assert stashed.options(policy="replay")() == "new"
 
 
 def test_a_tape_has_the_items_that_the_consumer_has_got(mortal, monkeypatch):
     monkeypatch.setenv("EVALMESH_TAPE", "tape.jsonl")
-    inner, runs = tool(pure=True, name="inner")(lambda: 1), []
+    inner, runs = tool(pure=True, name="forgotten constant")(lambda: 1), []
 
     @tool(observed=True, version=1, key=None)
-    def tokens():
+    def tallies():
         runs.append(inner())
         yield len(runs)
         if len(runs) == 2:
             mortal()
 
-    assert list(tokens()) == [1]
+    assert list(tallies()) == [1]
     inner.forget()
-    assert list(tokens()) == list(tokens()) == [2]
+    assert list(tallies()) == list(tallies()) == [2]
 
 
 def test_an_equal_stream_of_another_caller_counts_for_the_outer_tool(mortal):
     options = {"pure": True, "version": 1, "identity": "test"}
 
     @tool(**options, key=None)
-    def tokens():
+    def echoed():
         mortal()
-        python(f"@evalmesh.tool(**{options}, key=None)\ndef tokens(): yield 'a'\nlist(tokens())")
+        python(f"@evalmesh.tool(**{options}, key=None)\ndef echoed(): yield 'a'\nlist(echoed())")
         yield "a"
 
-    assert tool(observed=True, version=1, key=None)(lambda: list(tokens())).answer().id
+    assert tool(observed=True, version=1, key=None)(lambda: list(echoed())).answer().id
 
 
 @pytest.mark.parametrize("options", [{}, {"observed": True}])
@@ -138,7 +138,7 @@ def test_a_run_that_has_changed_its_file_keeps_its_result(mortal, options):
 
 
 def test_a_taped_run_keeps_its_result_if_an_inner_file_has_changed(mortal):
-    read = tool(name="read")(lambda call: call.read_text("file"))
+    read = tool(name="untidy text")(lambda call: call.read_text("file"))
 
     @tool(observed=True, version=1, key=None, tape="tape.jsonl")
     def tidy():
