@@ -206,6 +206,7 @@ WARNED = [
 ]
 # The second text runs after the first call, as a later cell of a notebook does.
 CHANGED = [
+    ("class B(property): pass\nclass A: b = B(len)\nA.b.unit = 1" + USE, "del A.b.unit"),
     ("class B(property): pass\nclass A: b = B(len)\nA.b.unit = 1" + USE, "A.b.unit = 2"),
     ("import pkg as A" + USE + "\n# pkg/__init__.py", "A.b = 1"),
     ("def A(): pass" + USE, "A.b = 1"),

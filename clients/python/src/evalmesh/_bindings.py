@@ -86,5 +86,5 @@ def _is(value: Any, held: Any) -> bool:
 def _attribute(owner: object, name: str) -> Any:
     try:
         return getattr(owner, name)
-    except ValueError:  # a captured variable that is not assigned yet
+    except (AttributeError, ValueError):  # deleted, or a captured variable without a value yet
         return ABSENT

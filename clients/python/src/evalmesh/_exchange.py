@@ -205,7 +205,8 @@ class Exchange(Lookup):
             self._is_volatile |= outcome is None or outcome.get("value") != value
         for made in self._calls:
             # Such a tool always runs, unless the whole session records anew.
-            self._is_volatile |= made.body.get("policy") == "write-only" != self._policy
+            if made.body.get("policy") == "write-only" and self._policy != "write-only":
+                self._is_volatile = True
             if self._claim and not self._is_volatile:
                 is_same = await made.repeat(self._claim, self._variable, self._blocking)
                 self._is_volatile |= not is_same
