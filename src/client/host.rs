@@ -290,6 +290,12 @@ impl Host {
         self
     }
 
+    /// See [`Settings::go_on_recording`].
+    #[cfg(feature = "cli")]
+    pub(crate) fn go_on_recording(&self) {
+        self.settings.go_on_recording();
+    }
+
     pub(crate) fn has_policy_of(&self, other: &Self) -> bool {
         self.settings.has_policy_of(&other.settings)
     }

@@ -134,6 +134,16 @@ impl Settings {
         self.policy.plan(was_empty)
     }
 
+    /// Tells [`Policy::Once`] that an earlier node has found no answers for this run.
+    #[cfg(feature = "cli")]
+    pub(crate) fn go_on_recording(&self) {
+        match (&self.tapes_of_run, &self.tape) {
+            (Some(reads), Some(tape)) => drop(reads.0.insert(tape.to_path_buf(), true)),
+            (Some(_), None) => drop(self.was_empty.set(true)),
+            (None, _) => {}
+        }
+    }
+
     /// Takes the tape and the policy that `evalmesh tape` has set for this process.
     pub(crate) fn follow_environment(&mut self) -> Result<(), String> {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());

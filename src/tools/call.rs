@@ -20,6 +20,7 @@ use std::time::Duration;
 use super::items::Emitted;
 use super::nested::{Chosen, DefinitionsByName, UsedAnswers};
 use super::question::CallStack;
+use super::ticket::Ticket;
 use super::variants::{Catalog, Running};
 use super::workspace::{self, Workspace};
 use crate::client::Host;
@@ -103,6 +104,9 @@ pub struct Call {
     pub(super) running: Running,
     /// The definitions of nested tools that the lookup has found.
     pub(super) known_tools: Arc<DefinitionsByName>,
+    /// Set if another program runs the tool.
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the door hands it out"))]
+    pub(crate) ticket: Option<Arc<Ticket>>,
 }
 
 impl fmt::Debug for Call {

@@ -15,6 +15,7 @@ use super::function::Function;
 use super::identity::Identity;
 use super::question::Answered;
 use super::tape::FormerIdentity;
+pub(crate) use super::ticket::Ticket;
 use super::variants::{Catalog, Running};
 pub(crate) use super::variants::{Sent, Variant};
 use super::workspace::{Choice, Variables, Workspace};
@@ -67,6 +68,10 @@ pub(crate) struct Surroundings<'a> {
     pub(crate) variant: Option<Arc<Variant>>,
     /// Whether the function runs already, under the claim of a node that has ended.
     pub(crate) is_resumed: bool,
+    /// That of the claim which the function has lost.
+    pub(crate) ticket: Option<Ticket>,
+    /// Those of the enclosing runs, outermost first, in place of a `parent`.
+    pub(crate) within: Vec<Ticket>,
     /// How long ago the call began. Ages are measured from then.
     pub(crate) waited: Duration,
     /// The call of the tool that asks this one.
@@ -141,12 +146,17 @@ impl Foreign {
             former,
             variant,
             is_resumed,
+            ticket: surroundings.ticket.map(Arc::new),
             waited,
             catalog: Catalog::Sent(Arc::new(tools)),
             ..Tool::new(&own.host, own.identity.clone(), function)
         };
         if let Some(parent) = parent {
             tool = tool.nested_in(parent)?;
+        } else {
+            for run in &surroundings.within {
+                tool.callers.push_resumed(run);
+            }
         }
         if let Some(stream) = held_up {
             tool.callers.hold_up(&stream.callers);

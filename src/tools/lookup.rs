@@ -312,7 +312,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         // Where the chain of 490660e6 goes on, while there may be no other.
         let mut former = None;
         for _ in 0..MAX_CHAIN_LEN {
-            let answer = match self.host.lookup_on_terms(question.request.clone(), terms).await {
+            let answer = match self.host.lookup_on_terms(question.to_request(), terms).await {
                 Err(EvalError::NotHeld { why, .. }) => {
                     return match former.filter(|_| !may_run) {
                         Some(former) => Box::pin(self.walk_as_listed(former)).await,
@@ -342,7 +342,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// have no definitions.
     pub(super) async fn walk_as_listed(&self, mut question: Question) -> Result<Walked, EvalError> {
         for _ in 0..MAX_CHAIN_LEN {
-            let answer = match self.host.lookup(question.request.clone()).await {
+            let answer = match self.host.lookup(question.to_request()).await {
                 Err(EvalError::NotHeld { why, .. }) => return Ok((question, Err(why))),
                 answer => answer?,
             };
@@ -363,7 +363,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         // Such a list leads to a result that may be stale, so a new chain branches off before it.
         let list =
             if question.has_unchecked_calls(&list) { vec![Dependency::nested()] } else { list };
-        let (fingerprints, tools) = self.current_state(list).await?;
+        let (mut fingerprints, tools) = self.current_state(list).await?;
+        if let Some(ticket) = &self.ticket {
+            ticket.restore(&mut fingerprints);
+        }
         Ok(question.extended(fingerprints)?.with_tools(tools))
     }
 

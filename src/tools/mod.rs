@@ -36,6 +36,7 @@ mod question;
 mod run;
 mod stream;
 mod tape;
+mod ticket;
 mod variants;
 mod workspace;
 
@@ -112,6 +113,8 @@ pub struct Tool<A, T, E> {
     catalog: Catalog,
     /// Whether another program runs the function already, and has lost its claim with the node.
     is_resumed: bool,
+    /// Where that run has begun.
+    ticket: Option<Arc<ticket::Ticket>>,
     /// How long ago another program has first asked, if it repeats its call.
     waited: Duration,
     /// Whether it is nested, and has no `accept` of its own.
@@ -144,6 +147,7 @@ impl<A, T, E> Tool<A, T, E> {
             derived: self.derived.clone(),
             catalog: self.catalog.clone(),
             is_resumed: self.is_resumed,
+            ticket: self.ticket.clone(),
             waited: self.waited,
             inherits_accept: self.inherits_accept,
             place: self.place,
@@ -299,6 +303,7 @@ impl<A, T, E> Tool<A, T, E> {
             catalog: Catalog::now(host),
             former: None,
             is_resumed: false,
+            ticket: None,
             waited: Duration::ZERO,
             inherits_accept: false,
             place: Place::Here,

@@ -121,7 +121,7 @@ impl Notes {
         // include all their entries. Anything else in the chain, be it an old value or an
         // incompatible list, would hide the new note and is retracted.
         for _ in 0..MAX_CHAIN_LEN {
-            let answer = match host.lookup(question.request.clone()).await {
+            let answer = match host.lookup(question.to_request()).await {
                 Err(EvalError::NotHeld { .. }) => {
                     let machine = Dependency::machine();
                     let secret = fingerprints.get(&machine);
@@ -129,7 +129,7 @@ impl Notes {
                     let Some(secret) = secret else { break };
                     // This list is all that other nodes can find, so it names no file.
                     let list = Dependency::encode_list(std::slice::from_ref(&machine))?;
-                    host.record_evaluated(question.request.clone(), list.into()).await?;
+                    host.record_evaluated(question.to_request(), list.into()).await?;
                     question = question.extended([(machine, *secret)].into())?;
                     continue;
                 }
@@ -162,7 +162,7 @@ impl Notes {
             Reply::ok(value),
         )
         .await?;
-        host.record_evaluated(question.request, end_answer).await?;
+        host.record_evaluated(question.to_request(), end_answer).await?;
         Ok(full_question.id)
     }
 

@@ -298,7 +298,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         rejected: Option<Box<Rejected>>,
     ) -> Result<Answered, NoAnswer> {
         let (host, session) = (&self.host, random_name()?);
-        let mut request = asked.first.request.clone().answer_from(from);
+        let mut request = asked.first.to_request().answer_from(from);
         request.options.accept = self.host.accepted();
         if let Some(watcher) = &self.watcher {
             watcher.send_replace(Source::Node(session));

@@ -46,7 +46,8 @@ pub(super) type Answered = (Reply, Origin, Option<Question>);
 /// A cache key: a tool, its arguments, and zero or more dependencies with their fingerprints.
 #[derive(Clone)]
 pub(super) struct Question {
-    pub(super) request: Request,
+    /// Shared, since each future of a lookup holds several questions and copies them when it moves.
+    pub(super) request: Arc<Request>,
     /// The hash of `request`.
     pub(super) id: ContentId,
     /// The id of the first question of the chain.
@@ -77,7 +78,12 @@ impl Question {
         // Naming the enclosing question lets the node detect deadlocks between callers.
         request.options.parent = tool.callers.check(id, &tool.class, &tool.workspace)?;
         let (fingerprints, tools, chosen, lists, dated_lists) = Default::default();
+        let request = Arc::new(request);
         Ok(Self { id, first: id, request, fingerprints, tools, chosen, lists, dated_lists })
+    }
+
+    pub(super) fn to_request(&self) -> Request {
+        self.request.as_ref().clone()
     }
 
     /// The entry of a record's trace that identifies the call: the id of the first question. After
@@ -94,14 +100,15 @@ impl Question {
         if added.is_empty() {
             return Ok(next);
         }
-        let Code::Opaque { key, .. } = &mut next.request.program.code else { return Ok(next) };
+        let request = Arc::make_mut(&mut next.request);
+        let Code::Opaque { key, .. } = &mut request.program.code else { return Ok(next) };
         let encoded = postcard::to_stdvec(&(&*key, &added))
             .map_err(|error| EvalError::Failed(format!("cannot encode dependencies: {error}")))?;
         *key = Bytes::copy_from_slice(Digest::of(&encoded).as_bytes());
-        if added.contains_key(&Dependency::nested()) && next.request.class.is_memoised() {
+        if added.contains_key(&Dependency::nested()) && request.class.is_memoised() {
             // Even a pure tool gets a new result when an inner answer is replaced. This is the
             // class in which the latest answer wins.
-            next.request.class = Class::Observed;
+            request.class = Class::Observed;
         }
         next.id = next.request.id()?;
         // `self.fingerprints` is usually the smaller map, so it is the one that is copied.
@@ -124,7 +131,7 @@ impl Question {
     pub(super) fn after(mut self, earlier: &Self, list: &Reply) -> Self {
         self.lists.push((earlier.id, list.answer()));
         if earlier.request.class == Class::Observed {
-            self.dated_lists.push(Arc::new((earlier.request.clone(), list.clone())));
+            self.dated_lists.push(Arc::new((earlier.to_request(), list.clone())));
         }
         self
     }
@@ -219,6 +226,16 @@ impl CallStack {
     #[cfg(feature = "cli")]
     pub(super) fn hold_up(&mut self, run: &Self) {
         self.innermost = run.innermost.or(self.innermost);
+    }
+
+    /// Adds a tool that has lost its claim with an earlier node, and claims its question again.
+    #[cfg(feature = "cli")]
+    pub(super) fn push_resumed(&mut self, run: &super::ticket::Ticket) {
+        self.calls.push((run.first, Arc::new(Workspace::new(run.dir.clone()))));
+        if run.has_claim {
+            self.claims.push(run.question);
+            self.innermost = Some(run.question);
+        }
     }
 
     pub(super) fn report_incomplete_answer(&self) {

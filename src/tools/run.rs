@@ -43,6 +43,8 @@ use super::identity::Identity;
 use super::items::{Audience, Generators, Unshared};
 use super::nested::has_unchecked_calls;
 use super::question::{CallStack, Question};
+use super::tape::Outset;
+use super::ticket::Ticket;
 use super::variants::{Began, Catalog, outer};
 use super::workspace::Workspace;
 use super::{Tool, items};
@@ -105,6 +107,10 @@ pub(super) struct Run {
     watcher: Option<watch::Sender<Source>>,
     /// Whether other callers wait for this run.
     has_claim: bool,
+    /// Whether its function has begun under an earlier node.
+    is_resumed: bool,
+    /// The question's answers before this date could not be used.
+    not_before: u64,
 }
 
 /// A tool's reply, and the full question if the reply is recorded.
@@ -157,11 +163,14 @@ impl Run {
             replaces_expired: false,
             watcher: tool.watcher.clone(),
             has_claim: false,
+            is_resumed: tool.ticket.is_some(),
+            not_before: 0,
         }
     }
 
     /// Says whether the question has an answer that this caller cannot use.
-    pub(super) fn after_unusable(mut self, is_unusable: bool) -> Self {
+    pub(super) fn after_unusable(mut self, is_unusable: bool, not_before: u64) -> Self {
+        self.not_before = not_before;
         let may_expire = self.class == Class::Observed && self.host.age_limit().is_some();
         self.replaces_expired = is_unusable && may_expire;
         self
@@ -243,7 +252,7 @@ impl Run {
     /// Calls the function, and records its reply under the full question if that has further
     /// dependencies. Retracts the answer that it replaces.
     async fn evaluate(&self, records: bool) -> Result<(Reply, Recording), EvalError> {
-        let calling = Box::pin(self.call_function());
+        let calling = Box::pin(self.call_function(None));
         let may_expire = self.class == Class::Observed || self.host.age_limit().is_some();
         let (called, slept) = if may_expire {
             suspension::watch(&self.host, calling).await
@@ -313,7 +322,7 @@ impl Run {
             let (answer, full) =
                 Box::pin(record(&self.host, &last, preview, new, all, reply)).await?;
             if full.id == last.id || !Box::pin(self.is_cut_off(&full)).await {
-                Box::pin(self.host.record_evaluated(last.request, answer)).await?;
+                Box::pin(self.host.record_evaluated(last.to_request(), answer)).await?;
             }
             return Ok((list.into(), full));
         }
@@ -364,12 +373,15 @@ impl Run {
     }
 
     /// Calls the function. Returns its reply, and what it read.
-    async fn call_function(&self) -> Result<(Reply, Tracked), EvalError> {
+    async fn call_function(&self, outset: Option<Outset>) -> Result<(Reply, Tracked), EvalError> {
         let (began_at, began_micros) = (self.host.now(), unix_micros());
         let tracked = Arc::<Mutex<Tracked>>::default();
         let began = self.class.is_memoised().then(|| Began::now(&self.host));
         let running = began.as_ref().map(Began::running).unwrap_or_default();
         let stack = self.callers.clone().push(&self.question, &self.workspace, self.has_claim);
+        let ticket = || {
+            Ticket::new(&self.question, &self.workspace, self.has_claim, self.not_before, outset)
+        };
         let call = Call {
             running,
             workspace: Arc::clone(&self.workspace),
@@ -379,6 +391,7 @@ impl Run {
             sample: self.sample,
             catalog: self.catalog.clone(),
             known_tools: Arc::clone(&self.question.tools),
+            ticket: self.workspace.is_foreign().then(ticket).map(Arc::new),
         };
         let running =
             AssertUnwindSafe(call.clone().scope((self.function)(call, self.arguments.clone())));
@@ -483,7 +496,7 @@ impl Run {
         // A list of dependencies would lead lookups to the reply of an effectful tool.
         let request = &self.question.request;
         if request.class.is_memoised() || Dependency::decode_list(&answer.reply).is_none() {
-            self.host.record_evaluated(request.clone(), answer).await.ok()?;
+            self.host.record_evaluated(self.question.to_request(), answer).await.ok()?;
         }
         if self.replaces_expired {
             Box::pin(self.withdraw_expired(&full_question)).await;

@@ -43,7 +43,7 @@ export type Found = { item: unknown } | undefined;
 
 /** How long a caller that only waits leaves the next node to the one whose function runs. */
 const HEAD_START_MILLIS = 1000;
-/** How many ends of its node a waiting caller outlasts. One may end at every start. */
+/** How many ends of its node a lookup or a commit outlasts. One may end at every start. */
 const MAX_RETRIES = 7;
 const IS_GENERATOR =
   "it is a generator, whose calls come too late to get the tool's directory and tape; yield its " +
@@ -70,6 +70,8 @@ export class Exchange {
   /** The same call on the next node, made while the function still ran. */
   #resumed?: Promise<Response | undefined>;
   #claim?: { address: Address; id: string };
+  /** With it, the next node goes on where the lookup has ended. */
+  #ticket?: string;
   readonly delivered: Delivered;
   #isVolatile = false;
   /** Whether the claim ended during the run: the node exited, or another caller was faster. */
@@ -405,9 +407,9 @@ export class Exchange {
     return env ? this.#forget() : forgotten;
   }
 
-  /** Whether other machines may wait for this call, and would otherwise pay themselves. */
+  /** Whether others may wait for this call, and would otherwise pay themselves. */
   get #isPaid(): boolean {
-    return this.#tool.isObserved && !this.isTaped;
+    return this.#tool.isObserved;
   }
 
   get #isRefresh(): boolean {
@@ -483,9 +485,24 @@ export class Exchange {
     const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...repeated };
     const started = this.#started;
     if (outer?.isMemoised) this.#made = { request: this.question.replayed, env, started };
+    const all = {
+      ...env,
+      "=ticket": this.#former ? undefined : this.#ticket,
+      "=within": parent || this.#former ? undefined : this.#enclosingTickets(),
+      "=recording": this.question.isRecording ? "yes" : undefined,
+    };
     // The node passes settings on only from a caller that has its claim.
-    const rest = JSON.stringify({ env, ...(parent ? { parent } : this.#inherited) });
+    const rest = JSON.stringify({ env: all, ...(parent ? { parent } : this.#inherited) });
     return `{${this.#former ?? this.question.request},${rest.slice(1)}`;
+  }
+
+  /** Those of the runs that claim their calls again, and so must not be waited for. */
+  #enclosingTickets(): string | undefined {
+    const tickets = [];
+    for (let run = this.#parent; run; run = run.#parent) {
+      if (run.#ticket && run.#isPaid && !run.isClosed) tickets.unshift(run.#ticket);
+    }
+    return tickets.join() || undefined;
   }
 
   /** A node does not know which calls enclose each other above a claim that was lost. */
@@ -533,7 +550,10 @@ export class Exchange {
       if (name === "env") {
         (data as { names: string[] }).names.forEach((it) => this.#tool.variables.add(it));
       } else if (name === "claim") {
-        this.#claim = { address: response.address, id: (data as { claim: string }).claim };
+        const { claim, ticket } = data as { claim: string; ticket?: string };
+        this.#claim = { address: response.address, id: claim };
+        this.#ticket ??= ticket;
+        this.question.noteClaim();
       } else if (name === "end" && this.#made) {
         this.#made.digest = (data as End).digest;
       }
@@ -636,13 +656,21 @@ export class Exchange {
   async #record(json: string): Promise<End | undefined> {
     // The function does not wait for all of them.
     for (const [, outcome] of this.#reads) await outcome;
-    try {
-      return await this.#commit(json);
-    } catch (error) {
-      if (error instanceof Unresponsive) throw error;
-      if (!hasKind(error, "unavailable")) throw error;
+    const wasVolatile = this.#isVolatile;
+    for (let retries = 0; ; retries++) {
+      try {
+        return await (retries === 0 ? this.#commit(json) : this.#recordOnNextNode(json));
+      } catch (error) {
+        const hasEnded = hasKind(error, "unavailable") && !(error instanceof Unresponsive);
+        if (!hasEnded || !this.#response || retries === MAX_RETRIES) throw error;
+      }
+      this.#hangUp();
+      if (retries > 0) this.#isVolatile = wasVolatile;
     }
-    this.#hangUp();
+  }
+
+  async #recordOnNextNode(json: string): Promise<End | undefined> {
+    const wasVolatile = this.#isVolatile;
     const end = await this.#askNextNode(json);
     this.#isLost = !this.#claim;
     if (this.#isLost) return end;
@@ -651,9 +679,9 @@ export class Exchange {
       if (!isDeepStrictEqual(second?.value, (await first).value)) this.#isVolatile = true;
     }
     if (this.#claim && !this.#isVolatile && !(await this.#repeatCalls())) this.#isVolatile = true;
-    if (this.#isVolatile && this.isMemoised && this.#isRefresh) {
-      const why = "its node has ended, and its inputs may have changed; refresh it again";
-      warnOnce(`an older answer of \`${this.#tool.name}\` may outlive its refresh: ${why}`);
+    if (this.#claim && this.#isVolatile && !wasVolatile && this.#isPaid) {
+      const why = "its node has ended, and an input or a nested answer has changed during the run";
+      warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${why}`);
     }
     for (const item of this.#items) await this.#tell("items", `{"items":[${item}]}`);
     return this.#commit(json);
@@ -680,12 +708,6 @@ export class Exchange {
     }
     if (this.#isOwn(end, json)) return end;
     if (!(await this.#repeatCalls())) return undefined;
-    if (this.#tool.isStream && this.isTaped && (this.question.policy ?? "normal") === "normal") {
-      // A replay must give the items that the consumer has got.
-      await this.#forget();
-      this.delivered.others = [];
-      return this.#end();
-    }
     // Only observations can differ for the same inputs.
     return this.#tool.isObserved ? end : undefined;
   }

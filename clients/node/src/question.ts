@@ -11,6 +11,8 @@ import type { Plain } from "./values.js";
 
 /** Tells the node for which calls the policy `once` decides together. */
 const RUN = randomUUID();
+/** The tapes and nodes on which that policy has decided to record. The next node must be told. */
+const recording = new Set<string>();
 
 /** Its requests are JSON without braces, and without the variables and the parent. */
 export class Question {
@@ -46,6 +48,19 @@ export class Question {
     }
     this.#keys = keysOf(tool, this.#encoded);
     this.request = this.#with(this.#identity.text, this.#keys, { policy: this.policy, tape });
+  }
+
+  noteClaim(): void {
+    if (this.policy === "once" && this.#tool.isMemoised) recording.add(this.#store);
+  }
+
+  /** Whether the policy is `once`, and has decided to record. */
+  get isRecording(): boolean {
+    return this.policy === "once" && recording.has(this.#store);
+  }
+
+  get #store(): string {
+    return JSON.stringify([this.#tape, process.env.EVALMESH_DATA, process.env.EVALMESH_API_URL]);
   }
 
   /** The same for all calls that may wait for each other, as a refresh does for a run. */

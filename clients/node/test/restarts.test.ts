@@ -2,7 +2,8 @@
 
 import { deepEqual, equal, ok, rejects } from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { writeFileSync } from "node:fs";
+import { mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { resolve } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
@@ -97,3 +98,42 @@ test("a tape has the items that the consumer has got", async () => {
   await inner.forget();
   deepEqual([await collect(tokens()), await collect(tokens())], [[2], [2]]);
 });
+
+for (const [where, options] of [
+  ["node", PAID],
+  ["tape", { ...PAID, tape: "tape.jsonl" }],
+] as const) {
+  test(`a refresh on a ${where} replaces the answer for the files of its start`, async () => {
+    const kill = await mortalNode();
+    async function create(call: Call): Promise<number> {
+      if (ran.push(await call.exists("file")) === 2) {
+        writeFileSync("file", "");
+        await kill();
+      }
+      return ran.length;
+    }
+    const creator = tool(`creator on a ${where}`, create, options);
+    deepEqual([await creator(), await creator.options({ policy: "write-only" })()], [1, 2]);
+    rmSync("file");
+    equal(await creator(), 3);
+  });
+
+  test(`the policy once goes on recording on a ${where}`, async () => {
+    const kill = await mortalNode();
+    const write = async (_: Call, number: number) => void (number === 1 && (await kill()));
+    const chapter = tool(`chapter on a ${where}`, write, { ...options, policy: "once" });
+    for (const number of [0, 1, 2]) ok((await chapter.answer(number)).id);
+  });
+
+  test(`a resumed run on a ${where} may ask its own tool in another directory`, async () => {
+    const kill = await mortalNode();
+    mkdirSync("below");
+    async function descend(call: Call): Promise<number> {
+      if (!(await call.exists("below"))) return 0;
+      await setTimeout(3000, await kill());
+      return (await depth.options({ dir: resolve("below") })()) + 1;
+    }
+    const depth: Tool<[], number> = tool(`depth on a ${where}`, descend, options);
+    equal(await depth(), 1);
+  });
+}

@@ -1,5 +1,6 @@
 """The node of a payer ends during its run."""
 
+import contextvars
 import time
 from pathlib import Path
 
@@ -152,12 +153,79 @@ def test_a_taped_run_keeps_its_result_if_an_inner_file_has_changed(mortal):
         assert tidy() == text
 
 
-def test_a_refresh_warns_if_the_next_node_sees_other_files(mortal):
-    @tool(observed=True, version=1, key=None, policy="write-only")
+@pytest.mark.parametrize("options", [{}, {"tape": "tape.jsonl"}])
+def test_a_refresh_replaces_the_answer_for_the_files_with_which_it_began(mortal, options):
+    runs = []
+
+    @tool(observed=True, version=1, key=None, **options)
     def create(call):
-        call.exists("file")
-        Path("file").touch()
+        runs.append(call.exists("file"))
+        if len(runs) == 2:
+            Path("file").touch()
+            mortal()
+        return len(runs)
+
+    assert create() == 1
+    with pytest.warns(CacheWarning, match="has changed during the run"):
+        assert create.options(policy="write-only")() == 2
+    Path("file").unlink()
+    assert create() == 3
+
+
+def test_a_late_run_with_nested_calls_takes_the_answer_that_others_have_got(mortal, monkeypatch):
+    monkeypatch.setattr(_resume, "_MAX_RESUMPTIONS", 0)
+    inner, runs = tool(pure=True, name="overtaken constant")(lambda: 1), []
+
+    @tool(observed=True, version=1, key=None)
+    def straggler():
+        runs.append(inner())
+        if len(runs) > 1:
+            return "served"
+        mortal()
+        assert contextvars.Context().run(straggler) == "served"
+        return "late"
+
+    assert straggler() == straggler() == "served"
+
+
+@pytest.mark.filterwarnings("ignore:.*withdrawn")
+@pytest.mark.parametrize("policy", ["normal", "write-only"])
+@pytest.mark.parametrize("forgets", [True, False])
+def test_a_tape_keeps_the_order_of_runs_when_its_node_ends(mortal, policy, forgets):
+    options = {"observed": True, "version": 1, "identity": "test", "tape": "tape.jsonl"}
+    other = f"@evalmesh.tool(**{options}, key=None)\ndef drafts(): yield 'later'\n"
+    change = "drafts.forget()" if forgets else "list(drafts.options(policy='write-only')())"
+
+    @tool(**options, key=None, policy=policy)
+    def drafts():
+        yield "earlier"
+        python(other + change)
         mortal()
 
-    with pytest.warns(CacheWarning, match="may outlive its refresh"):
-        create()
+    assert list(drafts()) == ["earlier"]
+    assert python(other + "print(*drafts())").strip() == "later"
+
+
+@pytest.mark.parametrize("options", [{}, {"tape": "tape.jsonl"}])
+def test_the_policy_once_goes_on_recording(mortal, options):
+    @tool(observed=True, version=1, key=None, policy="once", **options)
+    def chapter(number):
+        if number == 1:
+            mortal()
+
+    assert all(chapter.answer(number).id for number in range(3))
+
+
+@pytest.mark.parametrize("options", [{}, {"tape": "tape.jsonl"}])
+def test_a_resumed_run_may_ask_its_own_tool_in_another_directory(mortal, options):
+    Path("below").mkdir()
+
+    @tool(observed=True, version=1, key=None, **options)
+    def descend(call):
+        if not call.exists("below"):
+            return 0
+        mortal()
+        time.sleep(3)
+        return descend.options(dir=Path("below").resolve())() + 1
+
+    assert descend() == 1

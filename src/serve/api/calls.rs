@@ -28,7 +28,7 @@ use crate::serve::door::http;
 use crate::serve::tally::Tally;
 use crate::stream::{Diagnostic, Event};
 use crate::tools::foreign::{
-    Foreign, ForeignEvent, ForeignTool, Former, Sent, Surroundings, Variant,
+    Foreign, ForeignEvent, ForeignTool, Former, Sent, Surroundings, Ticket, Variant,
 };
 use crate::tools::{Any, Called, Encoded, ToolFailure};
 
@@ -43,6 +43,9 @@ const MAX_RUNS: usize = 1024;
 const VARIANT: &str = "=variant";
 const OWN_DIR: &str = "=dir";
 const RESUMED: &str = "=resumed";
+const TICKET: &str = "=ticket";
+const WITHIN: &str = "=within";
+const RECORDING: &str = "=recording";
 const COPY: &str = "=copy";
 const PARAMETERS: &str = "=parameters";
 const SECRETS: &str = "=secrets";
@@ -129,6 +132,10 @@ fn former(json: &str) -> Result<Former, ApiError> {
     Ok(Former { identity, keys: keys.map_err(invalid)?, is_doubtful: doubtful })
 }
 
+fn ticket(text: &str) -> Result<Ticket, ApiError> {
+    Ticket::from_text(text).ok_or_else(|| invalid("`=ticket` is damaged, or of another release"))
+}
+
 impl Calls {
     pub(super) fn new(host: Host, tally: Tally) -> Self {
         let open = Arc::new(Semaphore::new(MAX_CALLS));
@@ -180,7 +187,9 @@ impl Calls {
         Ok(http::events(stream::iter([first]).chain(rest)))
     }
 
-    pub(super) async fn forget(self: &Arc<Self>, asked: Asked) -> Responded {
+    pub(super) async fn forget(self: &Arc<Self>, mut asked: Asked) -> Responded {
+        // It is about the inputs as they are now.
+        asked.env.remove(TICKET);
         let Prepared { tool, arguments, .. } = self.prepare(asked, None).await?;
         let body = match (tool.forget_encoded(arguments).await, tool.unknown_variables()) {
             (Err(_), names) if !names.is_empty() => json!({ "env": names }),
@@ -210,6 +219,9 @@ impl Calls {
         let mut foreign = Foreign { has_own_dir, ..self.foreign(asked)? };
         let not_taped = Arc::default();
         foreign.host = foreign.host.reporting_to(Arc::clone(&not_taped));
+        if variables.remove(RECORDING).is_some() {
+            foreign.host.go_on_recording();
+        }
         secrets::learn(variables.remove(SECRETS).flatten())?;
         let parameters = variables.remove(PARAMETERS).flatten().unwrap_or_default();
         let shown = secrets::hide_parameters(&parameters, &arguments);
@@ -224,12 +236,16 @@ impl Calls {
         let waited = waited.map_err(|_| invalid("`=waited` must be a number of milliseconds"))?;
         // A claim that has ended waits for nothing.
         let held_up = variables.remove(HOLDS_UP).flatten().and_then(|id| self.claims.get(&id).ok());
+        let within = variables.remove(WITHIN).flatten().unwrap_or_default();
         let surroundings = Surroundings {
             held_up: held_up.as_ref().map(|claim| &claim.call),
             waited: Duration::from_millis(waited),
             former: variables.remove(FORMER).flatten().as_deref().map(former).transpose()?,
             variant: variant.transpose()?,
             is_resumed: variables.remove(RESUMED).is_some(),
+            ticket: variables.remove(TICKET).flatten().as_deref().map(ticket).transpose()?,
+            // A run whose ticket is refused gets no claim, so nobody waits for it.
+            within: within.split(',').filter_map(Ticket::from_text).collect(),
             tools: self.sent_tools(&mut variables, process)?,
             variables,
             parent: parent.as_ref().map(|parent| &parent.call),
@@ -410,7 +426,9 @@ impl OpenCall {
             return http::event("env", &json!({ "names": [] }));
         }
         self.stage = Stage::Computing;
-        let claim = http::event("claim", &json!({ "claim": id }));
+        let ticket =
+            self.calls.claims.get(id).ok().and_then(|it| it.call.ticket.as_ref()?.to_text());
+        let claim = http::event("claim", &json!({ "claim": id, "ticket": ticket }));
         if sent > 0 { [restart(), claim].concat().into() } else { claim }
     }
 

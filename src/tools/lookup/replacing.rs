@@ -34,6 +34,8 @@ impl Tool<(), (), ()> {
     ) -> BoxFuture<'static, Result<Returned, EvalError>> {
         // A run that outlives its caller must not keep the tool defined.
         (self.variant, self.derived) = (None, None);
+        // What follows the run looks at the inputs as they are by then.
+        self.ticket = None;
         let start = run.question().clone();
         let finish = move |(reply, recorded): Returned| async move {
             let forgotten = match &recorded {

@@ -41,6 +41,8 @@ struct Missed {
     question: Question,
     /// Whether the question has an answer that cannot be used.
     is_unusable: bool,
+    /// The date before which none can be used, or zero.
+    not_before: u64,
     /// An answer that would hide a new one, and must be retracted.
     replaced: Option<(ContentId, Digest)>,
     turn: Turn,
@@ -67,14 +69,14 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let (mut in_vain, mut failed, mut incomplete) = (0, 0, 0);
         loop {
             let found = self.freeing_job(pin!(self.search(asked))).await?;
-            let Missed { question, is_unusable, replaced, turn } = match found {
+            let Missed { question, is_unusable, not_before, replaced, turn } = match found {
                 Found::Hit(hit) => return Ok(hit.answered()),
                 Found::Miss(missed) => missed,
             };
             let run = || {
                 asked.missed.get_or_init(|| asked.reason(&question, is_unusable));
                 Run::new(self, question.clone(), &asked.arguments, replaced)
-                    .after_unusable(is_unusable)
+                    .after_unusable(is_unusable, not_before)
             };
             match turn {
                 Turn::Ours(claim) => {
@@ -147,7 +149,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             _ => 0,
         };
         let terms = Terms { is_paid: true, not_before, ..Terms::default() };
-        match answer_or_turn(self.host.lookup_or_claim(question.request.clone(), terms).await)? {
+        match answer_or_turn(self.host.lookup_or_claim(question.to_request(), terms).await)? {
             Ok(_) => return Ok(true),
             Err(Turn::Ours(claim)) => claim.abandon("nobody waits for a refresh").await,
             Err(_) => {}
@@ -168,6 +170,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             if let Some(watcher) = self.watcher.as_ref().filter(|_| self.may_watch_others()) {
                 watcher.send_replace(Source::Node(question.id));
             }
+            not_before = not_before.max(self.rejected_before_run(&question, asked));
             let terms = Terms {
                 is_paid: self.asks_all_members(),
                 not_before,
@@ -175,7 +178,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 is_announced: false,
                 wants_date: not_before > 0 || self.host.age_limit().is_some(),
             };
-            let found = self.host.lookup_or_claim(question.request.clone(), terms).await;
+            let found = self.host.lookup_or_claim(question.to_request(), terms).await;
             let mut answer = match answer_or_turn(found)? {
                 Ok(answer) => answer,
                 // A run that adds a dependency would end beyond what a lookup walks.
@@ -183,7 +186,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     claim.abandon("its chain of questions is full").await;
                     break;
                 }
-                Err(turn) => return self.miss(asked, question, not_before > 0, turn).await,
+                Err(turn) => return self.miss(asked, question, not_before, turn).await,
             };
             if let Some(list) = Dependency::decode_list(&answer.reply) {
                 if question.request.class == Class::Observed {
@@ -199,11 +202,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 continue;
             }
             let hit = Hit { question: question.clone(), answer };
-            let has_calls = hit.question.fingerprints.contains_key(&Dependency::nested());
-            let verdict = if self.is_resumed && has_calls {
-                // A check might wait for this run's own inner call, while others take the lease.
-                Verdict::Outdated
-            } else if not_before > 0 {
+            let verdict = if not_before > 0 {
                 self.judge_recent(&hit.answer, asked).await?
             } else {
                 self.judge(&hit, asked).await?
@@ -238,6 +237,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(Found::anew(asked, replaceable, &question))
     }
 
+    /// The date up to which a resumed call skips answers, or zero. A second check of the one that
+    /// it replaces might wait for its own inner call, while others take the lease.
+    fn rejected_before_run(&self, question: &Question, asked: &Asked) -> u64 {
+        let rejected = self.ticket.as_ref().and_then(|it| it.not_before(question.id));
+        rejected.map_or(0, |date| date.max(Terms::earliest(asked.began, self.host.age_limit())))
+    }
+
     /// A generator of another program stands still while its consumer works, so its items so far
     /// may be of any age.
     fn may_watch_others(&self) -> bool {
@@ -257,9 +263,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         &self,
         asked: &Asked,
         question: Question,
-        is_unusable: bool,
+        not_before: u64,
         turn: Turn,
     ) -> Result<Found, EvalError> {
+        let is_unusable = not_before > 0;
         let former = match turn {
             // These may be answered only once the caller's own run has ended.
             Turn::Alone => None,
@@ -277,7 +284,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             too_old => too_old.map(|hit| hit.key()),
         };
         let is_unusable = is_unusable || replaced.is_some();
-        Ok(Found::Miss(Missed { question, is_unusable, replaced, turn }))
+        Ok(Found::Miss(Missed { question, is_unusable, not_before, replaced, turn }))
     }
 
     /// Claims the replacement of a reproducible answer that is too old. Of such answers the first
@@ -285,7 +292,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     async fn claim_anew(&self, old: Hit, asked: &Asked) -> Result<Found, EvalError> {
         let mut replaced = Some(old.key());
         let question = old.question;
-        let anew = question.request.clone().answer_from(AnswerFrom::ComputedOnly);
+        let anew = question.to_request().answer_from(AnswerFrom::ComputedOnly);
         let turn = match answer_or_turn(self.host.lookup_or_claim(anew, Terms::default()).await)? {
             Ok(answer) if self.is_of_retracted_run(&answer).await? => Turn::Abandoned,
             Ok(answer) if Dependency::decode_list(&answer.reply).is_none() => {
@@ -301,7 +308,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             Err(Turn::Ours(_)) if self.host.has_fresh(question.id).await? => Turn::Abandoned,
             Err(turn) => turn,
         };
-        Ok(Found::Miss(Missed { question, is_unusable: true, replaced, turn }))
+        Ok(Found::Miss(Missed { question, is_unusable: true, not_before: 0, replaced, turn }))
     }
 }
 
@@ -311,11 +318,23 @@ impl Found {
     fn anew(asked: &Asked, replaceable: Option<Question>, last: &Question) -> Self {
         let replaced = last.lists.first().copied().filter(|_| replaceable.is_none());
         let question = replaceable.unwrap_or_else(|| asked.first.clone());
-        Self::Miss(Missed { question, is_unusable: false, replaced, turn: Turn::Alone })
+        Self::Miss(Missed {
+            question,
+            is_unusable: false,
+            not_before: 0,
+            replaced,
+            turn: Turn::Alone,
+        })
     }
 
     fn alone(question: Question, is_unusable: bool) -> Self {
-        Self::Miss(Missed { question, is_unusable, replaced: None, turn: Turn::Alone })
+        Self::Miss(Missed {
+            question,
+            is_unusable,
+            not_before: 0,
+            replaced: None,
+            turn: Turn::Alone,
+        })
     }
 }
 

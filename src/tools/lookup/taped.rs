@@ -24,10 +24,14 @@ const COPIES_DISAGREE: &str = "which of several tools with one name it asks (giv
     names, and record a new tape)";
 
 impl Host {
-    /// Fails if there is a tape that cannot be read.
+    /// Prepares the tape, if any, for a call of another program. Fails if it is unreadable.
     #[cfg(feature = "cli")]
     pub(crate) async fn check_tape(&self) -> Result<(), EvalError> {
         let Some(tape) = self.tape_path().map(Tape::at) else { return Ok(()) };
+        #[cfg(unix)]
+        if let Some(data_dir) = self.argument_copies().data_dir() {
+            tape.keep_journal_in(data_dir);
+        }
         self.blocking(move || tape.entries()).await?.map(drop)
     }
 
@@ -128,30 +132,20 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         };
         let mut attempt = tape.begin(asked.first.id, !reads);
         let (mut found, mut turn) = (find().await?, None);
-        if reads && records && self.hit_among(&found, &asked)?.is_none() {
+        // A function that runs already has missed. Its end decides which entry stays.
+        let may_hit = reads && self.ticket.is_none();
+        if reads && records && (!may_hit || self.hit_among(&found, &asked)?.is_none()) {
             turn = tape.turn(asked.first.id, self.callers.first_questions()).await;
             attempt = tape.begin(asked.first.id, false);
             // The caller whose turn it was may have recorded the answer.
             found = find().await?;
         }
-        if reads && let Some(hit) = self.hit_among(&found, &asked)? {
+        if may_hit && let Some(hit) = self.hit_among(&found, &asked)? {
             let question = self.question_of_hit(tape, hit, &asked, records).await?;
             return Ok((hit.entry.reply.clone(), Origin::Disk, Some(question)));
         }
         if !plan.runs {
-            if let Some(Match { entry, .. }) = found.matches.first().filter(|_| reads) {
-                let arguments = nearest::excerpt(&entry.heading.arguments);
-                let differs = vec![COPIES_DISAGREE.to_owned()];
-                return Err(Miss::RootsDiffer(Nearest { id: entry.id, arguments, differs }).into());
-            }
-            if let Some(nearest) = found.nearest {
-                return Err(Miss::RootsDiffer(nearest).into());
-            }
-            let (heading, host) = (self.heading(&asked)?, self.host.clone());
-            let nearest = move || {
-                Ok::<_, EvalError>(nearest::find(&tape.entries()?, &heading.redacted(&host)))
-            };
-            return Err(Miss::NeverSeen(self.host.blocking(nearest).await??).into());
+            return Err(self.miss_on(tape, &asked, found).await?.into());
         }
         let run = Run::new(self, asked.first.clone(), &asked.arguments, None);
         if !records {
@@ -168,7 +162,33 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 attempt.unconfirmed.insert(other.entry.id, unconfirmed);
             }
         }
+        if let Some(outset) = self.ticket.as_ref().and_then(|it| it.outset.clone()) {
+            attempt.resume(outset);
+            let tape = Arc::clone(&tape);
+            self.host.blocking(move || tape.read_journal()).await?;
+        }
         Ok(run.on_tape(tape, self.heading(&asked)?, attempt, turn).await?)
+    }
+
+    /// Why a replay has no answer.
+    async fn miss_on(
+        &self,
+        tape: Arc<Tape>,
+        asked: &Asked,
+        found: Found,
+    ) -> Result<Miss, EvalError> {
+        if let Some(Match { entry, .. }) = found.matches.first() {
+            let arguments = nearest::excerpt(&entry.heading.arguments);
+            let differs = vec![COPIES_DISAGREE.to_owned()];
+            return Ok(Miss::RootsDiffer(Nearest { id: entry.id, arguments, differs }));
+        }
+        if let Some(nearest) = found.nearest {
+            return Ok(Miss::RootsDiffer(nearest));
+        }
+        let (heading, host) = (self.heading(asked)?, self.host.clone());
+        let nearest =
+            move || Ok::<_, EvalError>(nearest::find(&tape.entries()?, &heading.redacted(&host)));
+        Ok(Miss::NeverSeen(self.host.blocking(nearest).await??))
     }
 
     /// The question on which a caller comes to depend. A recording first copies a client's entry of
@@ -232,7 +252,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         tape: Arc<Tape>,
         asked: &Asked,
     ) -> Result<bool, EvalError> {
-        tape.forget_runs(asked.first.id);
+        let (running, call) = (Arc::clone(&tape), asked.first.id);
+        self.host.blocking(move || running.forget_runs(call)).await?;
         // As in a replay, which finds entries also without their credentials.
         let ids = self.find_on(&tape, asked, true).await?.ids();
         if ids.is_empty() {

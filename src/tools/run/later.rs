@@ -12,8 +12,8 @@ use crate::tools::question::Question;
 impl Run {
     /// Whether the call has a later result that fits the `inputs` of this run.
     pub(super) async fn has_later_answer(&self, reply: &Reply, inputs: &Fingerprints) -> bool {
-        // Such an answer would have ended a claim.
-        if self.has_claim || self.class != Class::Observed {
+        // Such an answer would have ended a claim that was there all along.
+        if (self.has_claim && !self.is_resumed) || self.class != Class::Observed {
             return false;
         }
         let now = self.host.now();

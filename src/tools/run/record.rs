@@ -48,7 +48,7 @@ pub(in crate::tools) async fn record(
             list.facts.evaluator = LOCAL_EVALUATOR.into();
         }
         full_question = full_question.extended(step)?.after(&full_question, &list);
-        lists.push((list, full_question.request.clone()));
+        lists.push((list, full_question.to_request()));
     }
     let key = full_question.fingerprints.as_ref();
     let has_unread_inputs = key.keys().any(|input| !all_deps.contains_key(input));

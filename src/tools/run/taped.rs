@@ -45,7 +45,7 @@ impl Run {
         heading: Heading,
         attempt: Attempt,
     ) -> Result<Answered, EvalError> {
-        let (reply, mut tracked) = self.call_function().await?;
+        let (reply, mut tracked) = self.call_function(Some(attempt.outset())).await?;
         self.add_nested_calls(&mut tracked)?;
         let inputs = match self.classify(&reply, &mut tracked) {
             Ok(inputs) => inputs,

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Choice, Entry};
 use crate::id::ContentId;
 use crate::tools::nested::has_unchecked_calls;
@@ -25,6 +27,14 @@ pub(in crate::tools) struct Attempt {
     pub(super) _open: Arc<()>,
 }
 
+/// The fields of an [`Attempt`] that only the node which has begun it can know.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::tools) struct Outset {
+    began: u64,
+    earlier: BTreeMap<ContentId, Replaced>,
+    unconfirmed: Vec<ContentId>,
+}
+
 /// An observation that fits the call, if its run turns out to ask the same tools.
 #[derive(Clone)]
 pub(in crate::tools) struct Unconfirmed {
@@ -35,7 +45,7 @@ pub(in crate::tools) struct Unconfirmed {
 
 /// When a new entry takes the place of an earlier one. Those of other copies of its tool stay, so
 /// that a replay sees whether the copies disagree.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(in crate::tools) enum Replaced {
     Always,
     /// It may be of another copy.
@@ -56,6 +66,19 @@ pub(in crate::tools) enum Added {
 }
 
 impl Attempt {
+    pub(in crate::tools) fn outset(&self) -> Outset {
+        let unconfirmed = self.unconfirmed.keys().copied().collect();
+        Outset { began: self.began, earlier: self.earlier.clone(), unconfirmed }
+    }
+
+    pub(in crate::tools) fn resume(&mut self, outset: Outset) {
+        // Any other has come to fit only during the run.
+        self.unconfirmed.retain(|id, _| outset.unconfirmed.contains(id));
+        // The clock may have been set back.
+        self.began = outset.began.min(self.began);
+        self.earlier = outset.earlier;
+    }
+
     pub(super) fn confirms(&self, old: &Entry, new: &Entry) -> bool {
         let unconfirmed = self.unconfirmed.get(&old.id);
         if unconfirmed.is_none() && !self.is_overtaken_by(old, new) {

@@ -7,15 +7,16 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
 
+use super::journal::{Event, Journal};
 use super::{Added, Attempt, Entry, former, order};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::contents::file_hash;
+use crate::node::unix_micros;
 
 const FORMAT_FIELD: &str = "evalmesh_tape";
 const FORMAT: u64 = 1;
@@ -32,8 +33,10 @@ pub(in crate::tools) struct Tape {
     /// The calls that are running, by their first questions.
     running: Mutex<BTreeMap<ContentId, Weak<tokio::sync::Mutex<()>>>>,
     waits: Mutex<Vec<Weak<Wait>>>,
-    /// Orders the starts and ends of runs, and the calls of `forget`.
-    count: AtomicU64,
+    /// The latest of the times that order the starts and ends of runs, and the calls of `forget`.
+    latest: Mutex<u64>,
+    /// Set once another program has used the tape through a node with a data directory.
+    journal: OnceLock<Journal>,
     /// Shared by the attempts under way. The next two maps matter only to those.
     open: Mutex<Arc<()>>,
     /// When each call was last forgotten.
@@ -191,19 +194,57 @@ impl Tape {
         }
     }
 
+    #[cfg(all(unix, feature = "cli"))]
+    pub(in crate::tools) fn keep_journal_in(&self, data_dir: &Path) {
+        self.journal.get_or_init(|| Journal { data_dir: data_dir.to_owned() });
+    }
+
+    fn note(&self, event: &Event) {
+        if let Some(Err(error)) = self.journal.get().map(|it| it.append(&self.path, event)) {
+            tracing::warn!(%error, "the order of taped runs will not outlast this node");
+        }
+    }
+
+    /// Learns what has happened under earlier nodes. That is kept while an attempt is under way.
+    pub(in crate::tools) fn read_journal(&self) {
+        let events = self.journal.get().map(|it| it.events(&self.path)).unwrap_or_default();
+        // Dates from before the clock was set back would keep new runs off the tape.
+        let now = self.next_number();
+        for event in events.into_iter().rev() {
+            match event {
+                Event::Added { entry, run } if run.end < now => {
+                    lock(&self.runs).entry(entry).or_insert(run);
+                }
+                Event::Forgotten { call, at } if at < now => self.raise_forgotten(call, at),
+                _ => {}
+            }
+        }
+    }
+
+    fn raise_forgotten(&self, call: ContentId, at: u64) {
+        lock(&self.forgotten).entry(call).and_modify(|it| *it = at.max(*it)).or_insert(at);
+    }
+
+    fn forget_runs_before(&self, call: ContentId, at: u64) {
+        self.raise_forgotten(call, at);
+        self.note(&Event::Forgotten { call, at });
+    }
+
+    /// Follows the clock, so that the numbers of an earlier node are smaller.
     fn next_number(&self) -> u64 {
-        self.count.fetch_add(1, Ordering::SeqCst)
+        let mut latest = lock(&self.latest);
+        *latest = unix_micros().max(*latest + 1);
+        *latest
     }
 
     /// Keeps the runs of a call that are under way off the tape.
     pub(in crate::tools) fn forget_runs(&self, call: ContentId) {
-        lock(&self.forgotten).insert(call, self.next_number());
+        self.forget_runs_before(call, self.next_number());
     }
 
     /// Removes all that a run might have replaced, and keeps earlier runs off the tape.
     pub(in crate::tools) fn clear_before(&self, attempt: &Attempt) -> Result<(), EvalError> {
-        let raise = |at: &mut u64| *at = attempt.began.max(*at);
-        raise(lock(&self.forgotten).entry(attempt.call).or_default());
+        self.forget_runs_before(attempt.call, attempt.began);
         let is_replaced = |it: &Arc<Entry>| match lock(&self.runs).get(&it.id) {
             Some(run) if run.end > attempt.began => {
                 it.key == attempt.call && run.start < attempt.began
@@ -224,7 +265,8 @@ impl Tape {
         attempt: &Attempt,
         has_choice: bool,
     ) -> Result<Added, EvalError> {
-        self.change(|entries| {
+        let mut event = None;
+        let added = self.change(|entries| {
             let mut runs = lock(&self.runs);
             let rival_run = |other: &Entry| {
                 let run = runs.get(&other.id).filter(|run| run.end > attempt.began)?;
@@ -247,11 +289,17 @@ impl Tape {
                 former::remove(entries, attempt.former, |old| {
                     attempt.replaces(old, &entry) || rival_run(old).is_some()
                 });
-                runs.insert(entry.id, attempt.began..self.next_number());
+                let run = attempt.began..self.next_number();
+                runs.insert(entry.id, run.clone());
+                event = Some(Event::Added { entry: entry.id, run });
                 entries.push(Arc::new(equal.unwrap_or(entry)));
             }
             Added::New
-        })
+        })?;
+        if let Some(event) = event {
+            self.note(&event);
+        }
+        Ok(added)
     }
 
     pub(in crate::tools) fn change<T>(

@@ -8,10 +8,11 @@ mod choice;
 mod entry;
 mod file;
 mod former;
+mod journal;
 pub(super) mod nearest;
 mod order;
 
-pub(super) use self::attempt::{Added, Attempt, Replaced, Unconfirmed};
+pub(super) use self::attempt::{Added, Attempt, Outset, Replaced, Unconfirmed};
 pub(super) use self::choice::Choice;
 pub(super) use self::entry::{Entry, Heading};
 pub(super) use self::file::Tape;

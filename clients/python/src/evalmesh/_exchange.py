@@ -19,7 +19,7 @@ from . import (
 )
 from ._call import Call, read_locally
 from ._definition import Answer
-from ._errors import Error, Missing, Unavailable, warn_once
+from ._errors import Error, Missing, Unavailable, Unresponsive, warn_once
 from ._http import Connection
 from ._lookup import Lookup
 from ._pending import DOUBT
@@ -30,7 +30,7 @@ _TIMER = (
     "in a timeout; if it only sleeps or limits a rate, do that in the inner tool"
 )
 _OVERTAKEN = "another run was recorded first"
-_MOVED = "its node has ended, and its inputs may have changed; refresh it again"
+_MOVED = "its node has ended, and an input or a nested answer has changed during the run"
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
 
 
@@ -193,6 +193,19 @@ class Exchange(Lookup):
             self._hang_up()
             if self.began < _runs.last_fork() or self.pending.shared:
                 raise  # Only the lost node knew which tools a child process has asked.
+        was_volatile = self._is_volatile
+        for _ in range(_resume.MAX_COMMITS - 1):
+            try:
+                return await self._record_on_next_node(data)
+            except Unavailable as error:
+                if not self._response or isinstance(error, Unresponsive):
+                    raise
+            self._hang_up()
+            self._is_volatile = was_volatile
+        return await self._record_on_next_node(data)
+
+    async def _record_on_next_node(self, data: Any) -> Any:
+        was_volatile = self._is_volatile
         try:
             name, end = await self._ask_next_node(data)
         except Missing:
@@ -210,8 +223,8 @@ class Exchange(Lookup):
             if self._claim and not self._is_volatile:
                 is_same = await made.repeat(self._claim, self._variable, self._blocking)
                 self._is_volatile |= not is_same
-        if self._is_volatile and self.is_memoised and self._policy == "write-only":
-            warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {_MOVED}")
+        if self._claim and self._is_volatile and not was_volatile and self._is_paid():
+            warn_once(f"the result of `{self.tool.name}` is not cached: {_MOVED}")
         for item in self._items:
             await self._tell("items", {"items": [item]}, self._blocking)
         return await self._commit(data)
@@ -234,11 +247,6 @@ class Exchange(Lookup):
         for made in self._calls:
             if not await made.repeat(None, self._variable, self._blocking):
                 return name, None
-        if self.tool.is_stream and self._is_taped() and self._policy in (None, "normal"):
-            # A replay must give the items that the consumer has got.
-            await self._forget()
-            self._delivered.others = []
-            return await self._next_claim_or_end()
         # Only observations can differ for the same inputs.
         return name, end if self.request["class"] == "observed" else None
 

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 # Tells the node for which calls the policy "once" decides together.
 _RUN = os.urandom(8).hex()
+# The tapes and nodes on which that policy has decided to record. The next node must be told.
+_RECORDING: set[tuple[str | None, ...]] = set()
 _FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew"
 _SETS = "after {} has changed, so its answer is not reused; pass the value as an argument"
 
@@ -60,6 +62,8 @@ class Lookup:
     _has_given_up = False
     _lookup_seconds = 0.0
     pauses: _pauses.Pauses
+    # With it, the next node goes on where the lookup has ended.
+    _ticket: str | None = None
     _watch: _resume.Watch | None = None
     _made: _nested.Made | None = None
 
@@ -185,6 +189,10 @@ class Lookup:
         if body.get("policy") == "once" or body.get("tape"):
             body["run"] = _RUN
         env = {name: self._variable(name) for name in tuple(self.tool.variables)}
+        if self._policy == "once" and self._store() in _RECORDING:
+            env["=recording"] = "yes"
+        if self._ticket and not self._is_former:
+            env["=ticket"] = self._ticket
         if is_resumed:
             env |= {"=resumed": "yes", "=digest": "yes"}
         elif (parent := self._parent) and (parent._claim or parent._is_lost):
@@ -196,6 +204,9 @@ class Lookup:
         if "parent" not in body:
             # The node passes these on only from a caller that has its claim.
             body |= self._inherited
+            runs = [run for run in self.stack()[:0:-1] if run._watch and not run.is_closed]
+            if tickets := [run._ticket for run in runs if run._ticket]:
+                env["=within"] = ",".join(tickets)
         # A call with two lookups counts as one miss at most: that of its last lookup, or its run.
         may_run = self._policy not in ("replay", "once")
         if self._is_former if may_run else self._former_request():
@@ -206,6 +217,9 @@ class Lookup:
                 env["=former"] = self.tool.former_key(self.request)
         body["env"] = env | {"=copy": self.tool.copy, "=parameters": ",".join(self.tool.keyed)}
         return body
+
+    def _store(self) -> tuple[str | None, ...]:
+        return (_RUN, self._tape(), os.getenv("EVALMESH_DATA"), os.getenv("EVALMESH_API_URL"))
 
     def _ignored_texts(self) -> dict[str, str]:
         """The arguments that are not in the key and may be secret, such as an ignored `api_key`."""
@@ -235,6 +249,9 @@ class Lookup:
                 raise from_json(data)
             elif name == "claim" and self._response:
                 self._claim = (self._response.address, data["claim"])
+                self._ticket = self._ticket or data.get("ticket")
+                if self._policy == "once" and self.is_memoised:
+                    _RECORDING.add(self._store())
             elif name == "end" and self._made:
                 self._made.digest = data.get("digest")
             if name in ("item", "claim", "end"):
@@ -398,8 +415,8 @@ class Lookup:
         return []
 
     def _is_paid(self) -> bool:
-        """Whether other machines may wait for this call, and would otherwise pay themselves."""
-        return self.request["class"] == "observed" and not self._is_taped()
+        """Whether others may wait for this call, and would otherwise pay themselves."""
+        return bool(self.request["class"] == "observed")
 
     def _is_taped(self) -> bool:
         return self._tape() is not None

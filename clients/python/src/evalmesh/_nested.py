@@ -155,6 +155,7 @@ class Made:
         post = functools.partial(_http.post, claim[0]) if claim else _node.post
         body = self.body.copy()
         body |= {"parent": claim[1] if claim else None, "policy": "replay", "stream": False}
+        body["env"].pop("=ticket", None)
         while True:
             body["env"]["=waited"] = str(int((_pauses.now() - self.started) * 1000))
             response = await post("/v1/calls", body, blocking)

@@ -19,6 +19,8 @@ CHECK_SECONDS = 0.1
 _MAX_RESUMPTIONS = 16
 # The same for a caller that waits for another's run.
 MAX_LOOKUPS = 8
+# The same for a run that has ended.
+MAX_COMMITS = 4
 # How long a caller that only waits leaves the next node to the one whose function runs.
 HEAD_START_SECONDS = 1
 
