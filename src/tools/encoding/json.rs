@@ -139,11 +139,30 @@ fn previewed(value: &Value) -> Option<String> {
         Value::Float(number) if !number.is_finite() => number.to_string(),
         Value::Octets(octets) if octets.len() <= PREVIEW_OCTETS => return None,
         Value::Bytes(bytes) | Value::Octets(bytes) => format!("<{} bytes>", bytes.len()),
+        Value::List(pair)
+            if let [name, value] = &pair[..]
+                && may_be_header(name, value) =>
+        {
+            format!("[{},<text>]", previewed(name)?)
+        }
+        Value::Map(all) | Value::Ordered(all)
+            if all.iter().any(|(name, value)| may_be_header(name, value)) =>
+        {
+            format!("<{} entries>", all.len())
+        }
         Value::Text(text) if text.len() > PREVIEW_BYTES => {
             serde_json::to_string(&text[..text.ceil_char_boundary(PREVIEW_BYTES)]).ok()?
         }
         _ => return None,
     })
+}
+
+/// Whether this may be a header whose name a preview hides. Its value would then not be redacted.
+fn may_be_header(name: &Value, value: &Value) -> bool {
+    let (Value::Bytes(name) | Value::Octets(name), Value::Text(_)) = (name, value) else {
+        return false;
+    };
+    name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
 }
 
 /// A key of a map as a string. Only text is canonical: a number would come back as text wherever
@@ -157,5 +176,19 @@ fn key_text(key: &Value, style: Style) -> Option<String> {
             String::from_utf8(write(key, Style::Canonical)?).ok()
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use crate::tools::encoding::Encoded;
+
+    #[test]
+    fn a_preview_hides_the_value_of_a_header_whose_name_is_bytes() {
+        let header = (b"x-api-key".to_vec(), "marlin123");
+        assert_eq!(Encoded::new(&header).unwrap().preview(), "[<9 bytes>,<text>]");
+        assert_eq!(Encoded::new(&BTreeMap::from([header])).unwrap().preview(), "<1 entries>");
     }
 }
