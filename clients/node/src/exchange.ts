@@ -679,7 +679,9 @@ export class Exchange {
       if (!isDeepStrictEqual(second?.value, (await first).value)) this.#isVolatile = true;
     }
     if (this.#claim && !this.#isVolatile && !(await this.#repeatCalls())) this.#isVolatile = true;
-    if (this.#claim && this.#isVolatile && !wasVolatile && this.#isPaid) {
+    // For a tape, the node says so.
+    const isRefresh = this.isMemoised && this.#isRefresh && !this.isTaped;
+    if (isRefresh && this.#claim && this.#isVolatile && !wasVolatile) {
       const why = "its node has ended, and an input or a nested answer has changed during the run";
       warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${why}`);
     }

@@ -1,6 +1,6 @@
 /** The node of a payer ends during its run. */
 
-import { deepEqual, equal, ok, rejects } from "node:assert/strict";
+import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
@@ -9,7 +9,7 @@ import { setTimeout } from "node:timers/promises";
 
 import { type Call, type Tool, tool } from "evalmesh";
 
-import { PROGRAM, collect, mortalNode, ran, useData } from "./support.js";
+import { PROGRAM, collect, mortalNode, ran, useData, warnings } from "./support.js";
 
 const PAID = { observed: true, version: 1, key: null };
 
@@ -114,6 +114,7 @@ for (const [where, options] of [
     }
     const creator = tool(`creator on a ${where}`, create, options);
     deepEqual([await creator(), await creator.options({ policy: "write-only" })()], [1, 2]);
+    match(String(await warnings()), /has changed during the run|not on the tape/);
     rmSync("file");
     equal(await creator(), 3);
   });

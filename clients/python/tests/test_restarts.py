@@ -1,6 +1,5 @@
 """The node of a payer ends during its run."""
 
-import contextvars
 import time
 from pathlib import Path
 
@@ -138,6 +137,7 @@ def test_a_run_that_has_changed_its_file_keeps_its_result(mortal, options):
         assert tidy() == text
 
 
+@pytest.mark.filterwarnings("ignore:.*not on the tape")
 def test_a_taped_run_keeps_its_result_if_an_inner_file_has_changed(mortal):
     read = tool(name="untidy text")(lambda call: call.read_text("file"))
 
@@ -166,7 +166,7 @@ def test_a_refresh_replaces_the_answer_for_the_files_with_which_it_began(mortal,
         return len(runs)
 
     assert create() == 1
-    with pytest.warns(CacheWarning, match="has changed during the run"):
+    with pytest.warns(CacheWarning, match=r"has changed during the run|not on the tape"):
         assert create.options(policy="write-only")() == 2
     Path("file").unlink()
     assert create() == 3
@@ -174,15 +174,16 @@ def test_a_refresh_replaces_the_answer_for_the_files_with_which_it_began(mortal,
 
 def test_a_late_run_with_nested_calls_takes_the_answer_that_others_have_got(mortal, monkeypatch):
     monkeypatch.setattr(_resume, "_MAX_RESUMPTIONS", 0)
-    inner, runs = tool(pure=True, name="overtaken constant")(lambda: 1), []
+    options = {"observed": True, "version": 1, "identity": "test", "key": None}
+    inner = tool(name="overtaken", **options)(lambda: "served")
+    other = f"""inner = evalmesh.tool(name='overtaken', **{options})(lambda: 'served')
+evalmesh.tool(name='straggler', **{options})(lambda: inner())()"""
 
-    @tool(observed=True, version=1, key=None)
+    @tool(**options)
     def straggler():
-        runs.append(inner())
-        if len(runs) > 1:
-            return "served"
+        inner()
         mortal()
-        assert contextvars.Context().run(straggler) == "served"
+        python(other)
         return "late"
 
     assert straggler() == straggler() == "served"
@@ -220,7 +221,7 @@ def test_the_policy_once_goes_on_recording(mortal, options):
 def test_a_resumed_run_may_ask_its_own_tool_in_another_directory(mortal, options):
     Path("below").mkdir()
 
-    @tool(observed=True, version=1, key=None, **options)
+    @tool(observed=True, version=1, key=None, name=f"descend {len(options)}", **options)
     def descend(call):
         if not call.exists("below"):
             return 0

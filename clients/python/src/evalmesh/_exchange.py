@@ -223,7 +223,9 @@ class Exchange(Lookup):
             if self._claim and not self._is_volatile:
                 is_same = await made.repeat(self._claim, self._variable, self._blocking)
                 self._is_volatile |= not is_same
-        if self._claim and self._is_volatile and not was_volatile and self._is_paid():
+        # For a tape, the node says so.
+        is_refresh = self.is_memoised and self._policy == "write-only" and not self._is_taped()
+        if is_refresh and self._claim and self._is_volatile and not was_volatile:
             warn_once(f"the result of `{self.tool.name}` is not cached: {_MOVED}")
         for item in self._items:
             await self._tell("items", {"items": [item]}, self._blocking)
