@@ -336,6 +336,11 @@ impl Host {
         }
     }
 
+    /// See [`Node::expect_resumed_claims`].
+    pub(crate) fn time_to_resume(&self) -> Option<Duration> {
+        self.connection().local()?.time_to_resume()
+    }
+
     pub(crate) fn tool_definitions(&self) -> &Statics {
         &self.inner.tool_definitions
     }

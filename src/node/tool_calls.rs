@@ -223,6 +223,11 @@ impl Node {
         self.inner.evaluators.tools.resuming_until.get_or_init(|| until);
     }
 
+    /// How much longer they have it.
+    pub(crate) fn time_to_resume(&self) -> Option<Duration> {
+        self.inner.evaluators.tools.resuming_until.get()?.0.checked_sub(self.inner.clock.now().0)
+    }
+
     /// As [`Eval::eval`](crate::Eval::eval). If no answer is recorded or being computed, `run` is
     /// called with the request's standard input and a callback for the result.
     pub(crate) async fn eval_by(
@@ -234,10 +239,9 @@ impl Node {
         let resolved = Arc::new(self.resolve(request, 0).await?);
         let id = self.id_of(&resolved).await?;
         let accept = resolved.request.options.accept.clone();
-        if let Some(until) = self.inner.evaluators.tools.resuming_until.get()
-            && terms.is_paid
+        if terms.is_paid
             && !terms.is_resumed
-            && let Some(rest) = until.0.checked_sub(self.inner.clock.now().0)
+            && let Some(rest) = self.time_to_resume()
             && self.held_answer(id, &accept.clone().unwrap_or_default(), terms).await?.is_none()
         {
             // The caller's runtime may have no timers.

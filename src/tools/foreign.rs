@@ -154,8 +154,9 @@ impl Foreign {
         if let Some(parent) = parent {
             tool = tool.nested_in(parent)?;
         } else {
-            for run in &surroundings.within {
-                tool.callers.push_resumed(run);
+            for run in surroundings.within {
+                let claimed = run.has_claim.then_some(run.question);
+                tool.callers.push_resumed(run.first, Workspace::new(run.dir), claimed);
             }
         }
         if let Some(stream) = held_up {

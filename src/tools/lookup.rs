@@ -121,7 +121,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // With `Once`, a recorded label without an answer would pass for a recorded session.
             let asked = self.asked(arguments, is_memoised && plan.records && !plan.is_once).await?;
             let asked = Asked { may_run: plan.runs, ..asked };
-            if is_memoised && plan.reads_cache && plan.runs && plan.records {
+            // An unpaid run is resumed at its end, when there is nothing left to wait for.
+            let may_share = is_memoised && (self.ticket.is_none() || self.is_paid());
+            if may_share && plan.reads_cache && plan.runs && plan.records {
                 let answered = match self.place {
                     // Boxed, or the future of every caller would grow.
                     Place::Here => Box::pin(self.shared_answer(&asked)).await?,
@@ -156,6 +158,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         plan: Plan,
     ) -> Result<(Answered, Option<Reason>), NoAnswer> {
         let is_memoised = self.class.is_memoised();
+        // A resumed run that records nothing keeps its own result.
+        let plan = Plan {
+            reads_cache: plan.reads_cache && (plan.records || self.ticket.is_none()),
+            ..plan
+        };
         // Even a write-only call walks the chain, to find the answer that it replaces.
         let is_refresh = is_memoised && plan.records && !plan.reads_cache;
         let (question, recorded) = if is_refresh {
@@ -311,7 +318,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Walked, EvalError> {
         // Where the chain of 490660e6 goes on, while there may be no other.
         let mut former = None;
+        let mut has_missed = false;
         for _ in 0..MAX_CHAIN_LEN {
+            // A resumed call must not wait for a run that has begun since, which may wait for it.
+            has_missed |= self.ticket.as_ref().is_some_and(|it| it.question == question.id);
+            if has_missed && self.host.record_of(question.id).await?.is_none() {
+                return Ok((question, Err(NotHeld::NeverSeen)));
+            }
             let answer = match self.host.lookup_on_terms(question.to_request(), terms).await {
                 Err(EvalError::NotHeld { why, .. }) => {
                     return match former.filter(|_| !may_run) {

@@ -230,12 +230,15 @@ impl CallStack {
 
     /// Adds a tool that has lost its claim with an earlier node, and claims its question again.
     #[cfg(feature = "cli")]
-    pub(super) fn push_resumed(&mut self, run: &super::ticket::Ticket) {
-        self.calls.push((run.first, Arc::new(Workspace::new(run.dir.clone()))));
-        if run.has_claim {
-            self.claims.push(run.question);
-            self.innermost = Some(run.question);
-        }
+    pub(super) fn push_resumed(
+        &mut self,
+        first: ContentId,
+        at: Workspace,
+        claimed: Option<ContentId>,
+    ) {
+        self.calls.push((first, Arc::new(at)));
+        self.claims.extend(claimed);
+        self.innermost = claimed.or(self.innermost);
     }
 
     pub(super) fn report_incomplete_answer(&self) {

@@ -268,7 +268,7 @@ impl Run {
             // A client counts the sleep of its machine too.
             reply.facts.note_pause(self.host.now(), slept.max(tracked.paused));
         }
-        let new = if Box::pin(self.has_later_answer(&reply, &tracked.all)).await {
+        let new = if Box::pin(self.has_later_answer(&reply, &tracked)).await {
             Err(NotRecorded::ThisTime("a run that has begun later has ended first"))
         } else {
             self.classify(&reply, &mut tracked)

@@ -156,7 +156,7 @@ export class Exchange {
 
   /** The JSON of the items so far, while they may still become the answer for other callers. */
   get sharedItems(): readonly string[] | undefined {
-    return this.#claim && !this.#isVolatile ? this.#items : undefined;
+    return (this.#claim || this.#resumed) && !this.#isVolatile ? this.#items : undefined;
   }
 
   isWithin(run: Run): boolean {
@@ -704,7 +704,8 @@ export class Exchange {
     this.delivered.others = [];
     const end = await this.#end();
     if (!end || this.#isVolatile) return undefined;
-    for (const [{ kind, path }, first] of this.#reads) {
+    for (const [{ kind, path, name, value }, first] of this.#reads) {
+      if (name && variable(name, this.#tool, this.isTaped) !== value) return undefined;
       const second = await (path === undefined ? first : readLocally(this.#dir, kind, path));
       if (!isDeepStrictEqual(second.value, (await first).value)) return undefined;
     }

@@ -138,3 +138,22 @@ for (const [where, options] of [
     equal(await depth(), 1);
   });
 }
+
+for (const [kind, policy] of [
+  ["pure", "normal"],
+  ["observed", "normal"],
+  ["observed", "write-only"],
+] as const) {
+  test(`two ${kind} streams, one ${policy}, go on side by side after their node`, async () => {
+    const kill = await mortalNode();
+    function* generate() {
+      yield* "abc";
+    }
+    const letters = tool(`${kind} ${policy} letters`, generate, { [kind]: true, version: 1 });
+    const streams = [letters.options({ policy })(), letters()];
+    for (const value of ["a", "b", "c", undefined]) {
+      for (const stream of streams) equal((await stream.next()).value, value);
+      if (value === "a") await setTimeout(1500, await kill());
+    }
+  });
+}

@@ -1,6 +1,8 @@
 """The node of a payer ends during its run."""
 
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -230,3 +232,52 @@ def test_a_resumed_run_may_ask_its_own_tool_in_another_directory(mortal, options
         return descend.options(dir=Path("below").resolve())() + 1
 
     assert descend() == 1
+
+
+def test_an_answer_for_the_files_of_the_lookup_is_not_that_of_a_later_read(mortal, monkeypatch):
+    monkeypatch.setattr(_resume, "_MAX_RESUMPTIONS", 0)
+    options = {"observed": True, "version": 1, "identity": "test", "key": None}
+    other = f"@evalmesh.tool(**{options})\ndef reread(call): return call.read_text('file')\n"
+
+    @tool(**options)
+    def reread(call):
+        mortal()
+        python(other + "reread()")
+        Path("file").write_text("third")
+        return call.read_text("file")
+
+    Path("file").write_text("first")
+    python(other + "reread()")
+    Path("file").write_text("second")
+    assert reread() == "third"
+
+
+def test_a_taped_call_after_the_end_of_the_node_waits_for_the_run_under_way(mortal):
+    runs, has_begun = [], threading.Event()
+
+    @tool(observed=True, version=1, key=None, tape="tape.jsonl")
+    def ponder():
+        runs.append(has_begun.set())
+        time.sleep(3)
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(ponder)
+        has_begun.wait()
+        mortal()
+        ponder()
+    assert len(runs) == 1
+
+
+def test_an_outdated_refresh_does_not_displace_a_later_answer(data):
+    options = {"observed": True, "version": 1, "identity": "test", "key": None}
+    inner = tool(name="revised", **options)(lambda: "old")
+    other = f"""inner = evalmesh.tool(name='revised', **{options})(lambda: 'new')
+inner.options(policy='write-only')()
+evalmesh.tool(name='revision', **{options})(lambda: inner())()"""
+
+    @tool(**options)
+    def revision():
+        return inner() + python(other)
+
+    assert revision.options(policy="write-only")() == "old"
+    assert revision.options(policy="replay")() == "new"

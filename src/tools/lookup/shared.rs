@@ -68,7 +68,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Answered, EvalError> {
         let (mut in_vain, mut failed, mut incomplete) = (0, 0, 0);
         loop {
-            let found = self.freeing_job(pin!(self.search(asked))).await?;
+            let mut found = self.freeing_job(pin!(self.search(asked))).await?;
+            if self.ticket.is_some() && matches!(found, Found::Hit(_)) {
+                // The client can compare what its run has read only with the present inputs.
+                let present = Self { ticket: None, ..self.clone() };
+                found = Box::pin(present.search(asked)).await?;
+            }
             let Missed { question, is_unusable, not_before, replaced, turn } = match found {
                 Found::Hit(hit) => return Ok(hit.answered()),
                 Found::Miss(missed) => missed,
@@ -127,7 +132,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             if question.lists.len() + 1 >= MAX_CHAIN_LEN {
                 return Ok((asked.first.clone(), old));
             }
-            if !self.await_newer(&question, old.as_ref().ok()).await? {
+            // A resumed refresh has waited before its run.
+            if self.ticket.is_some() || !self.await_newer(&question, old.as_ref().ok()).await? {
                 break;
             }
             // A new list leads to another question, which may have a run of its own.

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use serde::Serialize;
+use tokio::sync::OwnedMutexGuard;
 
 use super::Asked;
 use super::entries::{Found, Match, Search};
@@ -135,7 +137,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         // A function that runs already has missed. Its end decides which entry stays.
         let may_hit = reads && self.ticket.is_none();
         if reads && records && (!may_hit || self.hit_among(&found, &asked)?.is_none()) {
-            turn = tape.turn(asked.first.id, self.callers.first_questions()).await;
+            turn = self.turn_on(&tape, asked.first.id).await;
             attempt = tape.begin(asked.first.id, false);
             // The caller whose turn it was may have recorded the answer.
             found = find().await?;
@@ -168,6 +170,18 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             self.host.blocking(move || tape.read_journal()).await?;
         }
         Ok(run.on_tape(tape, self.heading(&asked)?, attempt, turn).await?)
+    }
+
+    async fn turn_on(&self, tape: &Tape, call: ContentId) -> Option<OwnedMutexGuard<()>> {
+        let turn = tape.turn(call, self.callers.first_questions());
+        if self.ticket.is_some() {
+            // Whoever has taken it meanwhile may be waiting for this run.
+            return turn.now_or_never().flatten();
+        }
+        if let Some(head_start) = self.host.time_to_resume().filter(|_| self.is_paid()) {
+            self.host.sleep(head_start).await;
+        }
+        turn.await
     }
 
     /// Why a replay has no answer.

@@ -24,6 +24,8 @@ pub(in crate::tools) struct Attempt {
     /// Whether its caller can take an earlier observation in place of this one.
     pub(in crate::tools) may_give_way: bool,
     pub(in crate::tools) unconfirmed: BTreeMap<ContentId, Unconfirmed>,
+    /// Whether it has begun under an earlier node.
+    pub(super) is_resumed: bool,
     pub(super) _open: Arc<()>,
 }
 
@@ -61,7 +63,7 @@ pub(in crate::tools) enum Added {
     /// Its run has shown that this earlier observation is the answer. Other entries may have used
     /// that, so it stays.
     Confirming(Arc<Entry>),
-    /// Its call was forgotten during the run.
+    /// Its call was forgotten during the run, or answered otherwise while its node was away.
     Withdrawn,
 }
 
@@ -77,6 +79,7 @@ impl Attempt {
         // The clock may have been set back.
         self.began = outset.began.min(self.began);
         self.earlier = outset.earlier;
+        self.is_resumed = true;
     }
 
     pub(super) fn confirms(&self, old: &Entry, new: &Entry) -> bool {

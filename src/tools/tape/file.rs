@@ -190,6 +190,7 @@ impl Tape {
             unconfirmed: BTreeMap::new(),
             is_refresh,
             may_give_way: false,
+            is_resumed: false,
             _open: Arc::clone(&open),
         }
     }
@@ -210,10 +211,13 @@ impl Tape {
         let events = self.journal.get().map(|it| it.events(&self.path)).unwrap_or_default();
         // Dates from before the clock was set back would keep new runs off the tape.
         let now = self.next_number();
-        for event in events.into_iter().rev() {
+        for event in events {
             match event {
                 Event::Added { entry, run } if run.end < now => {
-                    lock(&self.runs).entry(entry).or_insert(run);
+                    let mut runs = lock(&self.runs);
+                    if runs.get(&entry).is_none_or(|known| known.end < run.end) {
+                        runs.insert(entry, run);
+                    }
                 }
                 Event::Forgotten { call, at } if at < now => self.raise_forgotten(call, at),
                 _ => {}
@@ -293,6 +297,8 @@ impl Tape {
                 runs.insert(entry.id, run.clone());
                 event = Some(Event::Added { entry: entry.id, run });
                 entries.push(Arc::new(equal.unwrap_or(entry)));
+            } else if attempt.is_resumed && entries.iter().all(|it| it.text != entry.text) {
+                return Added::Withdrawn;
             }
             Added::New
         })?;

@@ -242,7 +242,7 @@ class Exchange(Lookup):
         name, end = await self._next_claim_or_end()
         if name == "claim":
             return name, end
-        if self._is_volatile or self._has_other_files():
+        if self._is_volatile or self._has_other_files() or self._has_other_variables():
             return name, None
         if self._is_own(end, data):
             return name, end
@@ -258,6 +258,10 @@ class Exchange(Lookup):
             for read, value in self._reads
             if "path" in read
         )
+
+    def _has_other_variables(self) -> bool:
+        variables = (read for read, _ in self._reads if read["kind"] == "env")
+        return any(self._variable(read["name"]) != read["value"] for read in variables)
 
     def _is_own(self, end: dict[str, Any], data: Any) -> bool:
         """Whether another run is known to have the items and the result of this one."""
