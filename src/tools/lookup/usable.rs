@@ -24,6 +24,8 @@ const FROM_THE_FUTURE: &str = "runs again, because an answer with a `max_age` is
 
 /// How many nested answers are looked up at a time. Each may be a round trip to a peer.
 const CHECKS_AT_ONCE: usize = 8;
+/// How many other answers to a nested call are passed over in search of the one that was used.
+const MAX_OLD_COPIES: usize = 64;
 /// Long enough to find a usable answer that is there beside its run.
 const MAX_WAIT_BESIDE_RUN: Duration = Duration::from_secs(1);
 
@@ -188,11 +190,22 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let host = used.accept.clone().map(|accept| Box::new(self.host.accept(accept)));
         let host = host.as_deref().unwrap_or(&self.host);
         let mut found = self.nested_answer(&used, terms).await?;
-        if let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer) {
-            // The outer reply may have come from a member that has replaced this answer already.
-            let after = host.time_after(other).await?;
-            let terms = Terms { not_before: not_before.max(after.unwrap_or(0)), ..terms };
-            found = self.nested_answer(&used, terms).await?;
+        // The outer reply may have come from a member that has replaced this answer already, while
+        // others have their own copies of the old one, with later dates.
+        let (mut later, mut was_stuck) = (Terms { wants_date: true, ..terms }, false);
+        for _ in 0..MAX_OLD_COPIES {
+            let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer) else {
+                break;
+            };
+            let after_date = other.reply.facts.date().map(|date| date + 1);
+            let after = host.time_after(other).await?.max(after_date).unwrap_or(0);
+            // The record of a copy is written a moment later, unless the disk is full.
+            let is_stuck = after <= later.not_before;
+            if is_stuck && was_stuck {
+                break;
+            }
+            (later.not_before, was_stuck) = (later.not_before.max(after), is_stuck);
+            found = self.nested_answer(&used, later).await?;
         }
         if let Some(found) = found.as_ref().filter(|_| used.max_age.is_some() && now > 0)
             && self.is_misdated(host, found, not_before).await?

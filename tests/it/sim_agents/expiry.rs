@@ -118,3 +118,31 @@ fn a_check_does_not_wait_for_the_run_that_encloses_it() {
         }
     });
 }
+
+#[test]
+fn copies_of_an_old_inner_answer_on_several_nodes_cost_no_second_payment() {
+    sim::fleet(4).seeds(8).run(async |fleet| {
+        let ask_on_all = |value, is_top: bool| {
+            fleet.spawn_on_all(move |host: Host| async move {
+                let middle = quote(&host, price(&host, value).max_age(100 * SECOND), 0).pure();
+                let inner = middle.clone();
+                let function = move |call: Call, ()| {
+                    let inner = inner.clone();
+                    async move {
+                        sleep(2 * SECOND).await;
+                        Ok(call.ask(&inner, &()).await?.value)
+                    }
+                };
+                let top: Paid = host.tool("top", 1, function).observed().key(&());
+                let tool = if is_top { top } else { middle };
+                assert_eq!(tool.call(&()).await.unwrap().value, value);
+            })
+        };
+        fleet.delay_messages(SECOND / 100..SECOND / 25);
+        ask_on_all(1, false).join().await;
+        ask_on_all(1, true).join().await;
+        fleet.sleep(110 * SECOND).await;
+        ask_on_all(2, true).join().await;
+        assert_eq!(fleet.evaluations("top"), 2);
+    });
+}
