@@ -5,7 +5,7 @@
  */
 
 import { setTimeout } from "node:timers/promises";
-import { isDeepStrictEqual, types } from "node:util";
+import { types } from "node:util";
 
 import { NOTICE_MILLIS, noteAbandoned, takeAbandoned } from "./abandoned.js";
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
@@ -24,7 +24,6 @@ import {
   isDerivedToRun,
   isOfModule,
   ofModule,
-  repeat,
   variable,
   warnIfLate,
   warnOfFormer,
@@ -35,6 +34,7 @@ import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
 import { Strays, forgetCause, noteOutcome, warnOfStray } from "./strays.js";
 import { DOUBT, Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
+import { Trail } from "./trail.js";
 import { decode, encodeResult } from "./values.js";
 import { type Run, current, spoilOtherCopies } from "./variants.js";
 
@@ -86,10 +86,7 @@ export class Exchange {
   /** Ends when the node knows of all reads so far. */
   #told: Promise<unknown> = Promise.resolve();
   #stopWatching?: () => void;
-  /** What another node must be told if this one is lost. */
-  readonly #reads: [Read, Promise<Outcome>][] = [];
-  readonly #items: string[] = [];
-  readonly #calls: Made[] = [];
+  readonly #trail = new Trail((name) => variable(name, this.#tool, this.isTaped));
 
   constructor(tool: Definition, args: unknown[]) {
     [this.#tool, this.#args] = [tool, args];
@@ -138,7 +135,7 @@ export class Exchange {
   /** Tracks one of the client's own variables. */
   #trackOwn(name: string): void {
     const value = variable(name, this.#tool, this.isTaped);
-    if (this.#reads.some(([read]) => read.name === name && read.value === value)) return;
+    if (this.#trail.reads.some(([read]) => read.name === name && read.value === value)) return;
     void this.#read({ kind: "env", name, value });
   }
 
@@ -151,12 +148,12 @@ export class Exchange {
   }
 
   get hasInputs(): boolean {
-    return this.hasChildren || this.#reads.length > 0;
+    return this.hasChildren || this.#trail.reads.length > 0;
   }
 
   /** The JSON of the items so far, while they may still become the answer for other callers. */
   get sharedItems(): readonly string[] | undefined {
-    return (this.#claim || this.#resumed) && !this.#isVolatile ? this.#items : undefined;
+    return (this.#claim || this.#resumed) && !this.#isVolatile ? this.#trail.items : undefined;
   }
 
   isWithin(run: Run): boolean {
@@ -177,9 +174,9 @@ export class Exchange {
     if (this.#parent) this.#parent.#openChildren.delete(this);
     this.setAwaited(false);
     this.#parent?.timing.noteCall(this.answer?.origin, now() - this.#started);
-    if (this.#parent && this.#made) this.#parent.#calls.push(this.#made);
+    if (this.#parent && this.#made) this.#parent.#trail.calls.push(this.#made);
     // A variant keeps the run that has defined it, perhaps for long.
-    if (this.#calls.splice(0).length > 0) this.#isVolatile = true;
+    if (this.#trail.calls.splice(0).length > 0) this.#isVolatile = true;
   }
 
   /** Returns a cached item. Without one, `answer` is set, or else the function must run. */
@@ -309,7 +306,7 @@ export class Exchange {
   async emit(item: unknown): Promise<() => unknown> {
     const json = this.#encode(item);
     if (json === undefined) return () => item;
-    this.#items.push(json);
+    this.#trail.items.push(json);
     // The inputs of an item decide who may see it.
     await this.#told;
     await this.#tell("items", `{"items":[${json}]}`);
@@ -357,9 +354,9 @@ export class Exchange {
     const json = this.#encode(isShared && isStream ? (value ?? null) : value);
     if (json === undefined) return this.answer;
     this.#checkModules();
-    const hasInputs = this.#reads.some(([read]) => !isOfModule(read.name));
+    const hasInputs = this.#trail.reads.some(([read]) => !isOfModule(read.name));
     if (isTracked && !hasInputs && !this.hasChildren) {
-      if (this.#reads.length > 0) this.#isVolatile = true;
+      if (this.#trail.reads.length > 0) this.#isVolatile = true;
       warnOnce(
         `the tool \`${name}\` is not cached, because it reads nothing through its \`Call\`; add ` +
           "`pure: true` or `observed: true`",
@@ -372,7 +369,7 @@ export class Exchange {
         this.answer.id = end.id;
       } else if (end && !isStream) {
         this.answer = answerOf(name, end);
-      } else if (end && this.#isOwn(end, json)) {
+      } else if (end && this.#trail.isSameAs(this.delivered.others, end, json)) {
         this.answer.id = end.id;
       } else if (end && this.delivered.others) {
         warnOnce(`the items of \`${name}\` are not cached: another run was recorded first`);
@@ -429,7 +426,7 @@ export class Exchange {
 
   /** Abandons the claim, if there is one. */
   #hangUp(): void {
-    if (this.#claim && this.#items.length > 0) noteAbandoned(this.question.withoutPolicy);
+    if (this.#claim && this.#trail.items.length > 0) noteAbandoned(this.question.withoutPolicy);
     this.#response?.close();
     this.#response = this.#claim = undefined;
   }
@@ -479,7 +476,7 @@ export class Exchange {
     };
     const mayRepeat = this.#parent && (!this.#isRefresh || this.#parent.#isRefresh);
     const waited = String(Math.floor(now() - this.#started));
-    const mayJoin = tool.isStream && !isResumed && this.#items.length === 0;
+    const mayJoin = tool.isStream && !isResumed && this.#trail.items.length === 0;
     const had = mayJoin ? String(this.delivered.items.length) : undefined;
     const repeated = { "=digest": mayRepeat ? "yes" : undefined, "=waited": waited, "=items": had };
     const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...repeated };
@@ -579,7 +576,7 @@ export class Exchange {
       this.#openReads -= count;
       this.timing.endWait(read);
     });
-    this.#reads.push([read, outcome]);
+    this.#trail.reads.push([read, outcome]);
     this.#told = this.#told.then(() => outcome).catch(() => undefined);
     return outcome;
   }
@@ -625,7 +622,7 @@ export class Exchange {
 
   /** The node has read them later than this side. It records nothing if a value differs. */
   #checkModules(): void {
-    for (const name of new Set(this.#reads.map(([read]) => read.name))) {
+    for (const name of new Set(this.#trail.reads.map(([read]) => read.name))) {
       if (name && isOfModule(name)) this.#trackOwn(name);
     }
   }
@@ -655,7 +652,7 @@ export class Exchange {
   /** Tries a new node if the first one is lost. */
   async #record(json: string): Promise<End | undefined> {
     // The function does not wait for all of them.
-    for (const [, outcome] of this.#reads) await outcome;
+    for (const [, outcome] of this.#trail.reads) await outcome;
     const wasVolatile = this.#isVolatile;
     for (let retries = 0; ; retries++) {
       try {
@@ -674,26 +671,19 @@ export class Exchange {
     const end = await this.#askNextNode(json);
     this.#isLost = !this.#claim;
     if (this.#isLost) return end;
-    for (const [read, first] of this.#reads) {
-      const second = await this.#tell("read", JSON.stringify(read));
-      if (!isDeepStrictEqual(second?.value, (await first).value)) this.#isVolatile = true;
+    const track = (read: Read) => this.#tell("read", JSON.stringify(read));
+    if (!(await this.#trail.repeatReads(track))) this.#isVolatile = true;
+    if (this.#claim && !this.#isVolatile && !(await this.#trail.repeatCalls(this.#claim))) {
+      this.#isVolatile = true;
     }
-    if (this.#claim && !this.#isVolatile && !(await this.#repeatCalls())) this.#isVolatile = true;
     // For a tape, the node says so.
     const isRefresh = this.isMemoised && this.#isRefresh && !this.isTaped;
     if (isRefresh && this.#claim && this.#isVolatile && !wasVolatile) {
       const why = "its node has ended, and an input or a nested answer has changed during the run";
       warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${why}`);
     }
-    for (const item of this.#items) await this.#tell("items", `{"items":[${item}]}`);
+    for (const item of this.#trail.items) await this.#tell("items", `{"items":[${item}]}`);
     return this.#commit(json);
-  }
-
-  /** Whether all nested calls still have their answers. */
-  async #repeatCalls(): Promise<boolean> {
-    const valueOf = (name: string): string | null => variable(name, this.#tool, this.isTaped);
-    for (const made of this.#calls) if (!(await repeat(made, this.#claim, valueOf))) return false;
-    return true;
   }
 
   /** Gets a claim, or else returns an answer if that can stand for this run. */
@@ -704,21 +694,11 @@ export class Exchange {
     this.delivered.others = [];
     const end = await this.#end();
     if (!end || this.#isVolatile) return undefined;
-    for (const [{ kind, path, name, value }, first] of this.#reads) {
-      if (name && variable(name, this.#tool, this.isTaped) !== value) return undefined;
-      const second = await (path === undefined ? first : readLocally(this.#dir, kind, path));
-      if (!isDeepStrictEqual(second.value, (await first).value)) return undefined;
-    }
-    if (this.#isOwn(end, json)) return end;
-    if (!(await this.#repeatCalls())) return undefined;
+    if (!(await this.#trail.hasPresentInputs(this.#dir))) return undefined;
+    if (this.#trail.isSameAs(this.delivered.others, end, json)) return end;
+    if (!(await this.#trail.repeatCalls())) return undefined;
     // Only observations can differ for the same inputs.
     return this.#tool.isObserved ? end : undefined;
-  }
-
-  /** Whether another run is known to have the items and the result of this one. */
-  #isOwn(end: End, json: string): boolean {
-    const other = JSON.stringify([this.delivered.others, end.value]);
-    return "value" in end && other === `[[${this.#items.join()}],${json}]`;
   }
 
   async #commit(json: string): Promise<End | undefined> {
