@@ -127,6 +127,13 @@ export function classOf(value: object): object | undefined {
   return typeof found === "function" ? found : undefined;
 }
 
+/** The objects without a constructor from which a prototype inherits. */
+export function mixinsOf(prototype: object): object[] {
+  const parent = Object.getPrototypeOf(prototype) as object | null;
+  if (!parent || types.isProxy(parent) || Object.hasOwn(parent, "constructor")) return [];
+  return [parent, ...mixinsOf(parent)];
+}
+
 export function isCollection(value: unknown): boolean {
   return Array.isArray(value) || types.isMap(value) || types.isSet(value);
 }

@@ -17,7 +17,7 @@ import { type Facts, belowTopLevel, factsOf, isCaptured, usesIn } from "./facts.
 import type { Inspector, Internals, Scope } from "./inspector.js";
 import { addedTo, changes, classOf, entriesOf, exportedName, isCollection } from "./objects.js";
 import { isIn, isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
-import { addedToProcess, isMethodIn, isOfRuntime, ownerOf } from "./objects.js";
+import { addedToProcess, isMethodIn, isOfRuntime, mixinsOf, ownerOf } from "./objects.js";
 import { type Home, pathInPackage } from "./project.js";
 import type { Path, Use } from "./source.js";
 import { ENTRY, META_ENV, importOf, isArrow, isNative } from "./source.js";
@@ -167,7 +167,7 @@ export class Walk {
   }
 
   #object(value: object, name: string): string {
-    if (types.isRegExp(value)) return String(value);
+    if (types.isRegExp(value)) return String(value) + this.#held(value, name);
     if (value === console) return "console";
     const isData = !types.isProxy(value) && (Array.isArray(value) || isPlain(value));
     if (!isData || types.isModuleNamespaceObject(value) || !Object.isFrozen(value)) {
@@ -298,7 +298,9 @@ export class Walk {
     const library = this.#libraryOf(value);
     const name = nameOf(value);
     if (library === "node" || library === "evalmesh") {
-      facts.label = `${library}.${this.#exportedName(value) ?? name}`;
+      // Both `node:path` and `node:url` have a `resolve`.
+      const exported = this.#exportedName(value);
+      facts.label = `${(exported && this.#url(facts)) || library}.${exported ?? name}`;
     } else {
       // `exports.f = function () {}` gives no name.
       facts.label = `${pathInPackage(this.#url(facts))} ${name || facts.text}`;
@@ -432,6 +434,9 @@ export class Walk {
       // Without `class`, only the prototypes are linked.
       const parent = classOf(prototype);
       if (parent && parent !== base) texts.push(this.#function(parent, { name }));
+      for (const it of mixinsOf(prototype)) {
+        texts.push(this.#properties(it, name, Reflect.ownKeys(it)));
+      }
     }
     return JSON.stringify([facts.text, ...texts.filter(Boolean)]);
   }
@@ -483,7 +488,7 @@ export class Walk {
       const [first, ...others] = rest;
       return first ? this.#global([first, ...others], facts) : this.#leaveOut(name);
     }
-    // Those of the runtime are not enumerable, or are functions that can be deleted.
+    // Those of the runtime can be deleted, and are functions or not enumerable.
     const property = Object.getOwnPropertyDescriptor(globalThis, name);
     const value: unknown = property?.value;
     // A class does not capture the variable in the computed name of a member.
@@ -491,7 +496,7 @@ export class Walk {
     const isMemberName = /^class\b/.test(facts.text) && facts.text.includes(`[${path}]`);
     if (!property && isMemberName) return this.#leaveOut(path);
     if (!property || value === undefined) return "";
-    if (!property.enumerable && Object(value) === value) return "";
+    if (!property.enumerable && property.configurable && Object(value) === value) return "";
     if (typeof value === "function" && property.configurable) {
       if (name === "fetch") return this.#fetch(value);
       const library = this.#libraryOf(value);

@@ -46,6 +46,10 @@ const PROGRAMS = [
   `function A() {} A.prototype.n = () => USED; const f = () => new A().n();`,
   `const g = ((n) => n).bind(null, USED); const f = () => g();`,
   `const s1 = Symbol(), s2 = Symbol(), mode = sUSED; const f = () => (mode === s1 ? 1 : 2);`,
+  `class A {} Object.setPrototypeOf(A.prototype, { n: () => USED }); const f = () => new A().n();`,
+  `class R extends RegExp { n() { return USED; } } const r = new R("a"); const f = () => r.n();`,
+  `import path from "node:path"; import url from "node:url";
+   const g = [path.resolve, url.resolve][USED - 1]; const f = () => g("/a", "b") === "/b" ? 2 : 1;`,
   `const R = /USED/; const f = () => Number(R.source);`,
   `const n = USED; const f = () => Number(BigInt(n) * 1n) || "n=";`,
   `const n = UNUSED, g = () => n; const f = () => { const n = USED; return n; };`,

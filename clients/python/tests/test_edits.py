@@ -45,6 +45,15 @@ def scaled(factor):
 # «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
 # only the loaded class shows.
 FOLLOWED = {
+    "argument of a context manager": "@contextlib.contextmanager\ndef B(n): yield\n"
+    "@B(«1|2»)\ndef A(): pass" + USE,
+    "model that a library has made": PYDANTIC
+    + "A = create_model('B', __module__='library', a=(int, «1|2»))"
+    + USE,
+    "description of a partial": "A = functools.partial(len)\nA.__doc__ = '«a|b»'" + USE,
+    "description of a cache": "A = functools.cache(lambda: 1)\nA.__doc__ = '«a|b»'" + USE,
+    "initializer of a pool": "from concurrent.futures import ThreadPoolExecutor\n"
+    "A = ThreadPoolExecutor(initializer=lambda: «1|2»)" + USE,
     "fields of a validator": PYDANTIC + "V = «'a'|'b'»\nclass A(BaseModel):\n a: int\n b: int\n"
     " @field_validator(V)\n def check(cls, it): return it" + USE,
     "mode of a validator": PYDANTIC + "V = «'before'|'after'»\nclass A(BaseModel):\n a: int\n"
@@ -155,6 +164,7 @@ FOLLOWED = {
     "sentinel for others": "B, C = object(), object()\nA = «B|C»" + USE,
 }
 KEPT = {
+    "word in a prompt": "text = «1|2»\ndef A(): return 'Rate [1-5] this text'" + USE,
     "order of a shared key": "B = {«'a': 1, 'b': 2|'b': 2, 'a': 1»}\n"
     "f = tool(pure=True, version=1, identity='a', key=B)(lambda: 1)",
     "named lambda with a version": "f = tool(pure=True, version=1, name='a')(lambda: «1|2»)",
@@ -183,6 +193,8 @@ LOCAL = [
     ),
 ]
 WARNED = [
+    ("B", "B = {}\nclass C:\n def c(self): return B\ndef A(c: C): A.__annotations__" + USE),
+    ("B", "class DataFrame: pass\nB = DataFrame()\ndef A(db): db.sql('select a from B')" + USE),
     ("A.a", "B = Annotated[int, library.Step(1)]\nclass A(TypedDict): a: list[B]" + USE),
     ("A", "import operator\nA = list[Annotated[int, operator.itemgetter(1)]]" + USE),
     ("B", "B = {}\nclass A:\n def b(self): return B\n@tool(pure=True)\ndef f() -> A: return A()"),

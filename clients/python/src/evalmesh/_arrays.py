@@ -41,7 +41,10 @@ def _of_array(array: Any) -> Any:
         return "object", array.shape, order, list(array.ravel(order))
     if array.dtype.hasobject:
         raise TypeError(f"an array of {array.dtype} has no form without pointers")
-    description = _numpy().lib.format.dtype_to_descr(array.dtype)
+    try:
+        description = _numpy().lib.format.dtype_to_descr(array.dtype)
+    except ValueError as error:
+        raise TypeError(f"an array of {array.dtype} cannot be stored: {error}") from None
     return description, array.shape, order, Buffer(array.tobytes(order))
 
 

@@ -67,6 +67,8 @@ def describe(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
 def settings(walk: "Walk", module: str, held: Mapping[str, Any], way: "Way") -> str:
     """What a library's wrapper holds, such as the model in `@prompt(model="large")`."""
     package = module.partition(".")[0]
+    if package == "contextlib" and "self" in held and walk.has_code:
+        return _context_manager(walk, held["self"], way)
     if package in _kinds.NEUTRAL_PACKAGES:
         # They may have callbacks. A mapping is a cache.
         walk.follow_code_in([it for it in held.values() if not issubclass(type(it), Mapping)])
@@ -79,3 +81,24 @@ def settings(walk: "Walk", module: str, held: Mapping[str, Any], way: "Way") -> 
             place = way.to(f"{way.name}.{name}", bool(_OPTIONS.search(name)))
             texts.append(f"{name}={walk.named(value, place)}")
     return str(texts)
+
+
+def _context_manager(walk: "Walk", manager: Any, way: "Way") -> str:
+    """One that decorates a function, as `@precision(3)` does."""
+    given, way = getattr(manager, "__dict__", {}), way.to(f"the decorator of {way.name}")
+    if type(manager).__module__ != "contextlib" or "func" not in given:
+        # Without parameters it has no settings, but it may have state, as a timer does.
+        make = type(manager).__init__
+        has_settings = inspect.isfunction(make) and len(inspect.signature(make).parameters) > 1
+        return walk.value(manager if has_settings else type(manager), way)
+    return walk.value((given["func"], given["args"]), way) + walk.values(given["kwds"], way)
+
+
+def titles(walk: "Walk", held: Mapping[str, Any], way: "Way") -> str:
+    """The name and description that a wrapper was given, as for the tool of an agent."""
+    if not walk.has_code:
+        return ""
+    found = {it: walk.bindings.item(held, it) for it in ("__name__", "__doc__")}
+    wrapped = held.get("__wrapped__")
+    own = {k: v for k, v in found.items() if type(v) is str and v != getattr(wrapped, k, None)}
+    return walk.values(own, way) if own else ""

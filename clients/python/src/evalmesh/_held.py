@@ -91,3 +91,11 @@ def is_variable(kind: type) -> bool:
     """Whether such an object has a value: a flag, or one for each thread or task."""
     is_flag = any(it.__name__ == "Event" for it in kind.__mro__)
     return is_flag or issubclass(kind, (threading.local, contextvars.ContextVar))
+
+
+def initializer(pool: Any) -> tuple[Any, ...] | None:
+    """What a pool calls in each of its threads, with the arguments."""
+    held = getattr(pool, "__dict__", {})
+    if make_context := held.get("_create_worker_context"):  # since Python 3.14
+        held = {f"_{name}": value for name, value in vars(make_context()).items()}
+    return (held["_initializer"], *held["_initargs"]) if held.get("_initializer") else None

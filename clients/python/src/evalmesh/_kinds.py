@@ -1,5 +1,6 @@
 """Tells the kinds of values apart for a walk; see `_walk`. It knows no tool."""
 
+import ast
 import dataclasses
 import functools
 import hashlib
@@ -32,10 +33,14 @@ DYNAMIC_IN_MODULES = {
     "runpy.run_module",
     "runpy.run_path",
 }
+READ_ANNOTATIONS = {"get_type_hints", "get_annotations", "__annotations__", "annotation"}
 # The settings of these packages' wrappers do not change a result.
 NEUTRAL_PACKAGES = {"tenacity", "backoff", "stamina", "cachetools", *sys.stdlib_module_names}
 # In the expressions that pandas takes in these methods, `@name` is a variable.
 _TAKE_EXPRESSIONS = {"query", "eval"}
+# DuckDB and Polars take the name of a table for that of a variable.
+_TAKE_SQL = {"query", "sql", "execute"}
+_TABLES = ("DataFrame", "LazyFrame", "Table", "DuckDBPyRelation")
 _IN_EXPRESSION = re.compile(r"(?<!\w)@(\w+(?:\.\w+)*)")
 _MUTABLE_CODECS = ("bytearray", "Counter", "OrderedDict", "deque", "defaultdict", "user.")
 _IMMUTABLE_OF_ARRAYS = (
@@ -61,10 +66,27 @@ _LOADED_AT = time.time()
 def in_hint(text: str, names: dict[str, Any]) -> list[tuple[str, ...]]:
     """The globals that a text names, if it is an annotation."""
     chains = [tuple(it.split(".")) for it in re.findall(r"[^\W\d][\w.]*", text)]
-    if "[" in text:
+    if re.search(r"\w\[", text) and _is_expression(text):
         # Also the constants in `Annotated[int, Field(le=LIMIT)]`.
         return [it for it in chains if it[0] in names]
     return [it for it in chains if _is_type(names, it)]
+
+
+def _is_expression(text: str) -> bool:
+    # The parser warns of some escapes and numbers, which do not matter here.
+    plain = re.sub(r"\\.|\.?\b\d[\w.]*", "_", text)
+    try:
+        return bool(ast.parse(f"({plain}\n,)", mode="eval"))
+    except (SyntaxError, ValueError):
+        return "Annotated[" in text
+
+
+def order_in_set(value: Any) -> str:
+    """As `repr`, but the same for all seeds of the hashes."""
+    if type(value) is frozenset:
+        return str(sorted(map(order_in_set, value)))
+    has_sets = type(value) is tuple and "frozenset(" in repr(value)
+    return str([*map(order_in_set, value)]) if has_sets else repr(value)
 
 
 def _is_type(names: dict[str, Any], chain: tuple[str, ...]) -> bool:
@@ -77,6 +99,13 @@ def _is_type(names: dict[str, Any], chain: tuple[str, ...]) -> bool:
 def is_hint(kind: type) -> bool:
     aliases = (types.GenericAlias, types.UnionType, dataclasses.InitVar, type(dataclasses.KW_ONLY))
     return kind.__module__ in ("typing", "typing_extensions") or issubclass(kind, aliases)
+
+
+def is_generated_model(kind: type) -> bool:
+    """Whether a library may have made it from the project's code, as the schema of a function."""
+    names = getattr(sys.modules.get(kind.__module__), "__dict__", {})
+    is_plain = "__pydantic_fields__" in vars(kind) and kind.__qualname__.isidentifier()
+    return is_plain and names.get(kind.__name__) is not kind
 
 
 def is_mock(value: Any) -> bool:
@@ -109,10 +138,17 @@ def extension_digest(file: str) -> str | None:
 
 def in_expressions(uses: _source.Uses, names: dict[str, Any]) -> set[tuple[str, ...]]:
     """The variables in texts such as that of `frame.query("x > @LIMIT")`."""
-    if not uses.names & _TAKE_EXPRESSIONS:
+    if not uses.names & (_TAKE_EXPRESSIONS | _TAKE_SQL):
         return set()
     texts = [it for it in (*uses.names, *map(names.get, uses.names)) if type(it) is str]
-    return {tuple(it.split(".")) for text in texts for it in _IN_EXPRESSION.findall(text)}
+    words = {it for text in texts if "from" in text.lower() for it in re.findall(r"\w+", text)}
+    found = {it for it in words if type(names.get(it)).__name__ in _TABLES}
+    # Any database has an `execute`.
+    if "sql" not in uses.names and "duckdb" not in {*uses.names, *names}:
+        found.clear()
+    if uses.names & _TAKE_EXPRESSIONS:
+        found |= {it for text in texts for it in _IN_EXPRESSION.findall(text)}
+    return {tuple(it.split(".")) for it in found}
 
 
 def is_submodule(package: types.ModuleType, name: str) -> bool:

@@ -103,6 +103,9 @@ class Walk:
         self._optional: set[str] = set()
         self._last: deque[Callable[[], str]] = deque()
         self._is_quiet = False
+        # Those of `_last` that lead to code of which nobody else warns.
+        self._unwarned: set[Callable[[], str]] = set()
+        self._warns_of_code = False
         self._tool: Any = None
         # The functions whose captured values a `key` stands for.
         self._keyed: list[Any] = []
@@ -117,13 +120,16 @@ class Walk:
         while True:
             known = set(self._assigned)
             self._is_quiet, self._keyed = False, [tool] if has_key else []
+            self._warns_of_code = True
             texts = [self.value(*root) for root in roots]
             while self._pending or self._last:
-                self._is_quiet |= not self._pending
+                if not self._pending:
+                    self._is_quiet, self._warns_of_code = True, self._last[0] in self._unwarned
                 texts.append((self._pending or self._last).popleft()())
             self.followed = [it for _, it in self._numbers.values()]
             self._numbers.clear()
             self._hints.clear()
+            self._unwarned.clear()
             is_complete = not self._optional & self.mentioned
             if is_complete and not (self._assigned - known) & self._read:
                 return hashlib.sha256(ascii([*filter(None, texts)]).encode()).hexdigest()[:32]
@@ -171,9 +177,15 @@ class Walk:
             self.unfollowed[way.name] = None
         return "?"
 
+    def _follow_last(self, describe: Callable[[], str]) -> None:
+        """Its values get no warning, but the globals of the functions that it reaches do."""
+        self._last.append(describe)
+        if self._warns_of_code:
+            self._unwarned.add(describe)
+
     def follow_globals(self, names: dict[str, Any], chains: list[tuple[str, ...]]) -> None:
         """Adds variables to the key, without warnings."""
-        self._last.append(
+        self._follow_last(
             lambda: str([*filter(None, (self._global(names, it, Way("")) for it in chains))])
         )
 
@@ -233,7 +245,7 @@ class Walk:
             items = value.items() if kind is dict else value
             if kind in SETS:
                 # The numbers of functions and classes must not depend on the order of hashes.
-                items = sorted(items, key=repr)
+                items = sorted(items, key=_kinds.order_in_set)
             return f"{kind.__name__}{[self._value(item, way) for item in items]}"
         if issubclass(kind, types.ModuleType):
             return self._module(value, way)
@@ -255,7 +267,7 @@ class Walk:
 
     def _class(self, kind: type, way: Way) -> str:
         codec = _codecs.registered.get(kind) if self.has_code else None
-        is_own = self.home.has_class(kind)
+        is_own = self.home.has_class(kind) or self.has_code and _kinds.is_generated_model(kind)
         self.has_decimals |= issubclass(kind, decimal.Decimal)
         if is_own:
             self._note_extension(kind.__module__)
@@ -320,6 +332,7 @@ class Walk:
         if kind in (functools.partial, functools.partialmethod):
             given = way.to(way.name, way.by_content)
             arguments = self._value(value.args, given) + self.values(value.keywords, given)
+            arguments += _decorators.titles(self, vars(value), way)
             return f"partial({self._value(value.func, way)}, {arguments}{list(value.keywords)})"
         if kind in (staticmethod, classmethod):
             return f"{kind.__name__}({self._value(value.__func__, way)})"
@@ -349,7 +362,7 @@ class Walk:
                 if _decorators.is_own(self, wrapped)
                 else ""
             )
-            settings += self._mentioned_attributes(held, way)
+            settings += self._mentioned_attributes(held, way) + _decorators.titles(self, held, way)
             return f"{public_name(kind)}({self._value(wrapped, way)}){settings}"
         if kind.__name__ != "ufunc":
             return None
@@ -416,13 +429,15 @@ class Walk:
         has_key = self._has_key(function)
         texts = [_source.text(code, names)]
         chains = uses.globals | _kinds.in_expressions(uses, names)
+        was_quiet, self._is_quiet = self._is_quiet, not self._warns_of_code
         texts += [self._global(names, chain, way) for chain in sorted(chains)]
+        self._is_quiet = was_quiet
         texts += [self._captured(cells[it[0]], it, has_key) for it in sorted(uses.captured)]
         texts += [self._import(names, *it, way) for it in sorted(uses.imports)]
         for chain in sorted(uses.imported):
             self._warn_of_dynamic(".".join(chain))
         if self.has_code:
-            self._last.append(lambda: _classes.heading(self, function, way))
+            self._follow_last(lambda: self._heading(function, way))
             self._last.append(lambda: self._in_hints(uses.hints, names))
         self._scopes[id(names)] = names
         own = way.to(function.__name__)
@@ -437,6 +452,11 @@ class Walk:
             texts.append(self._mentioned_attributes(vars(function), own))
         # Compilers differ in how often they repeat a use.
         return str(list(dict.fromkeys(filter(None, texts))))
+
+    def _heading(self, function: types.FunctionType, way: Way) -> str:
+        # Most annotations never run.
+        self._warns_of_code &= bool(self.mentioned & _kinds.READ_ANNOTATIONS)
+        return _classes.heading(self, function, way)
 
     def _attributes_of(self, function: types.FunctionType, names: Iterable[str], way: Way) -> str:
         self.bindings.size(vars(function))
@@ -558,7 +578,8 @@ class Walk:
         if _held.is_machinery(kind):
             if _held.is_variable(kind) and not way.by_content:
                 self._unfollowed(way)
-            return "harmless"
+            start = _held.initializer(value)
+            return self._value(start, way) if start else "harmless"
         if kind is re.Pattern:
             return f"pattern{self._value((value.pattern, value.flags), way)}"
         if issubclass(kind, enum.Enum):
