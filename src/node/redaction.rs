@@ -177,14 +177,31 @@ impl Redaction {
     }
 }
 
-/// Where a value is in a text, plain or escaped as in JSON.
+/// Where a value is in a text, plain or escaped as in JSON or a URL.
 fn occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
     let quoted = serde_json::Value::from(value).to_string();
     let mut found = Vec::new();
-    for form in [value, &quoted[1..quoted.len() - 1]] {
+    let mut forms = vec![value.to_owned(), quoted[1..quoted.len() - 1].to_owned()];
+    if text.contains('%') {
+        // Encoders differ in what they leave alone.
+        forms.extend(["", "/", "!*'()"].map(|kept| percent_encoded(value, kept)));
+    }
+    forms.dedup();
+    for form in &forms {
         found.extend(text.match_indices(form).map(|(start, _)| start..start + form.len()));
     }
     found
+}
+
+fn percent_encoded(value: &str, kept: &str) -> String {
+    let encode = |byte: u8| {
+        if is_word(byte) || b".~".contains(&byte) || kept.as_bytes().contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    value.bytes().map(encode).collect()
 }
 
 fn is_cookie(name: &str) -> bool {

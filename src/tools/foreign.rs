@@ -25,6 +25,7 @@ use crate::client::stream_reader::Source;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::live::Events;
+use crate::node::control::calls;
 use crate::reply::{Payload, Reply, Status};
 use crate::request::Class;
 use crate::stream::{Event, Metadata};
@@ -173,6 +174,22 @@ impl<A, T, E> Tool<A, T, E> {
     pub(crate) fn new_identity(self, identity: &str) -> Self {
         let renewed = |old: Identity| Identity::of_foreign(old.name(), old.version(), identity);
         Self { identity: self.identity.map(renewed), ..self }.changed()
+    }
+}
+
+impl Call {
+    /// Whether the run may replace an answer that has expired or was retracted. The recorded
+    /// answers of its models would give the same result again.
+    pub(crate) async fn renews(&self) -> bool {
+        let Some(ticket) = &self.ticket else { return false };
+        if !self.is_memoised() || self.host.tape_path().is_some() {
+            return false;
+        }
+        if self.host.age_limit().is_some() {
+            return true;
+        }
+        let retraction = self.host.call_if_known(calls::has_retraction(ticket.question)).await;
+        matches!(retraction, Ok(Some(true)) | Err(_))
     }
 }
 

@@ -57,7 +57,7 @@ lint_python() {
 lint_node() {
     (cd clients/node && eslint src test)
     eslint --config tests/lint/dashboard.config.mjs src/serve/dashboard/page
-    eslint --config tests/lint/preload.config.mjs src/cli/serving/preload.cjs
+    eslint --config tests/lint/preload.config.mjs src/serve/proxy/preload.cjs
     eslint --config tests/lint/plugin.config.mjs src/commands/parts/test_files/plugin
     eslint --config tests/lint/dashboard.config.mjs src/cli/agents/opencode.mjs
 }

@@ -69,6 +69,13 @@ class Upstreams(Case):
         app.mkdir()
         (app / "main.py").write_text(f'os.environ.setdefault("OPENAI_BASE_URL", "{url}")')
         self.assertIn("main.py has a default for OPENAI_BASE_URL", refusal())
+        (self.home / ".env").write_text(f"openai_base_url={url}")
+        self.assertIn(f"cannot tell what {self.home}/.env makes", refusal())
+        (self.home / ".secrets").mkdir()
+        (self.home / ".env").rename(self.home / ".secrets/app.env")
+        (app / "main.py").write_text('load_dotenv(ROOT / ".secrets" / "app.env")')
+        self.assertIn(".secrets/app.env makes", refusal())
+        (app / "main.py").write_text("")
         (app / ".env").write_text(f"OPENAI_BASE_URL={url}")
         self.assertIn(f"cannot tell what {app}/.env makes", refusal())
         for module in ["app.main", "app.main:api"]:

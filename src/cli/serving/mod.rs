@@ -4,5 +4,4 @@ pub(super) mod api;
 pub(super) mod cache;
 pub(super) mod dashboard;
 pub(super) mod door;
-mod preload;
 pub(super) mod tape;

@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{door, preload};
+use super::door;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::runtime::stop_signal;
 use crate::cli::{Failure, Format, exit, note, print_text, runtime};
@@ -19,7 +19,7 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::node::Node;
 use crate::serve::door::Purpose;
-use crate::serve::proxy::{Options, Setup, is_test};
+use crate::serve::proxy::{Options, Setup, is_test, preload};
 use crate::serve::routes::Routes;
 use crate::tools::PLACEHOLDER_KEY;
 
@@ -74,6 +74,7 @@ impl Args {
             timeout: self.timeout.map(|timeout| timeout.as_secs_f64()),
             env: None,
             dirs: self.dirs(),
+            preload: false,
             runs_no_tests: self.runs_a_script(),
         })
     }

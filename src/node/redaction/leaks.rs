@@ -37,9 +37,14 @@ impl Redaction {
     #[cfg(feature = "cli")]
     pub(crate) fn learn(name: &str, value: &str) {
         const MAX_LEARNED: usize = 256;
-        // `SERPAPI_KEY` is a secret, and `SORT_KEY` is not.
-        let is_key = normalized(name).ends_with("_KEY") && value.len() >= 16 && has_digit(value);
-        if !(is_key || Self::is_credential(name)) || !is_distinctive(name, value) {
+        let in_url = url_credentials(value).find_map(|it| value[it].split_once(':'));
+        let value = match in_url {
+            // `postgres://inventory:inventory@db` has a word of the project.
+            Some((_, password)) if has_digit(password) => password,
+            _ if holds_secret(name, value) => value,
+            _ => return,
+        };
+        if !is_distinctive(name, value) {
             return;
         }
         let mut learned = LEARNED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -53,7 +58,7 @@ impl Redaction {
     pub(crate) fn is_credential(name: &str) -> bool {
         let name = normalized(name).replace('_', "");
         let endings = SECRET_NAMES.into_iter().filter(|it| *it != "PRIVATE");
-        let mut endings = endings.chain(["SECRETKEY", "PRIVATEKEY"]);
+        let mut endings = endings.chain(["SECRETKEY", "PRIVATEKEY", "SUBSCRIPTIONKEY"]);
         endings.any(|ending| name.ends_with(&ending.replace('_', "")))
             && !OTHER_TOKENS.iter().any(|ending| name.ends_with(ending))
     }
@@ -84,7 +89,8 @@ impl Redaction {
             if name.is_empty() && is_shown(&value) {
                 return Some("a secret".to_owned());
             }
-            if is_distinctive(&name, &value) && is_shown(&value) {
+            let is_about_secret = self.is_about_secret(&name);
+            if !is_about_secret && is_distinctive(&name, &value) && is_shown(&value) {
                 return Some(format!("a secret, the value of {name}"));
             }
         }
@@ -95,6 +101,12 @@ impl Redaction {
         }
         let has_key = texts.iter().any(|text| self.api_keys(text).next().is_some());
         has_key.then(|| "a secret in the form of an API key".to_owned())
+    }
+
+    /// Whether a variable only sounds like a secret, as `TOKENIZER_MODEL` and `SECRET_NAME` do.
+    fn is_about_secret(&self, name: &str) -> bool {
+        let is_configured = self.names.iter().any(|it| normalized(name).contains(it));
+        self.is_secret_name(name) && !is_configured && is_setting(name)
     }
 
     /// Collects the secrets in the value of a field.
@@ -171,6 +183,30 @@ impl Redaction {
                 && !word.contains("EXAMPLE")
         })
     }
+}
+
+/// Whether a client's variable has a secret. If its name leaves doubt, the value must look like one.
+#[cfg(feature = "cli")]
+fn holds_secret(name: &str, value: &str) -> bool {
+    if Redaction::is_credential(name) {
+        return true;
+    }
+    let is_path = value.starts_with(['/', '.', '~']) || value.contains("://");
+    if is_setting(name) || is_path || !has_digit(value) || value.contains(' ') {
+        return false;
+    }
+    let name = normalized(name);
+    let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '_');
+    // `API_TOKEN_PROD` and `API_KEYS` begin with the name of a credential.
+    let mut starts = name.match_indices('_').map(|(at, _)| &name[..at]).chain([name]);
+    starts.any(|start| Redaction::is_credential(start.trim_end_matches('S')))
+        || ["_PASS", "_PWD"].iter().any(|it| name.ends_with(it))
+        // `SERPAPI_KEY` is a secret, and `SORT_KEY` is not.
+        || (name.ends_with("_KEY") && value.len() >= 16)
+}
+
+fn is_setting(name: &str) -> bool {
+    normalized(name).rsplit('_').next().is_some_and(|last| SETTINGS.contains(&last))
 }
 
 /// The content of a tagged value that is a string or bytes.
@@ -254,7 +290,8 @@ impl Joined {
         if let Some(bytes) = bytes_of(json) {
             // Numbers between the pieces of a text must not break it up.
             let path = if json.is_array() { format!("{path}[]") } else { path.clone() };
-            return self.0.entry(path).or_default().extend_from_slice(&bytes);
+            // The texts in an array of numpy are UTF-32.
+            return self.0.entry(path).or_default().extend(bytes.iter().filter(|it| **it != 0));
         }
         match json {
             Json::Array(items) => {
@@ -281,6 +318,28 @@ impl Joined {
         }
     }
 }
+
+/// The last words of variables that describe a secret, or only sound like one.
+const SETTINGS: [&str; 18] = [
+    "ALGORITHM",
+    "BUDGET",
+    "DIR",
+    "ENCODING",
+    "ENDPOINT",
+    "FILE",
+    "HEADER",
+    "HOST",
+    "IP",
+    "LIMIT",
+    "MODEL",
+    "NAME",
+    "PATH",
+    "REGION",
+    "TOKENIZER",
+    "TTL",
+    "TYPE",
+    "VERSION",
+];
 
 /// The ends of names of tokens that are no credentials.
 const OTHER_TOKENS: [&str; 7] = [
@@ -310,3 +369,21 @@ const DEFAULT_PASSWORDS: [&str; 14] = [
     "postgresql",
     "rabbitmq",
 ];
+
+#[cfg(all(test, feature = "cli"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_doubtful_name_needs_a_value_that_looks_secret() {
+        for name in
+            ["API_TOKEN_PROD", "SERVICE_API_KEY_2", "SECRET_KEY_BASE", "DB_PASS", "credentials"]
+        {
+            assert!(holds_secret(name, "Zebra94horse"), "{name}");
+            assert!(!holds_secret(name, "/run/keys/1"), "{name}");
+        }
+        for name in ["TOKENIZER_MODEL", "SECRET_NAME", "SORT_KEY", "PWD"] {
+            assert!(!holds_secret(name, "gpt-4o-mini"), "{name}");
+        }
+    }
+}

@@ -59,6 +59,8 @@ const ITEMS: &str = "=items";
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
 /// needs the header: it then knows that it was waiting for another one if this node ends.
 const HEADER_DELAY: Duration = Duration::from_millis(50);
+/// So many bytes of attachments are copied into that piece, since chunks cost a client more.
+const MAX_JOINED: usize = 256 * 1024;
 
 /// The body of a call. Without arguments, it describes a tool.
 #[derive(Deserialize)]
@@ -180,8 +182,10 @@ impl Calls {
         };
         let first = tokio::time::timeout(HEADER_DELAY, open.next()).await.ok().flatten();
         let first = first.unwrap_or_default();
-        if open.stage == Stage::Ended && open.attachments.as_ref().is_none_or(VecDeque::is_empty) {
-            return Ok(http::whole(StatusCode::OK, http::EVENT_STREAM, first));
+        let attached = || open.attachments.iter().flatten();
+        if open.stage == Stage::Ended && attached().map(Bytes::len).sum::<usize>() <= MAX_JOINED {
+            let parts: Vec<_> = [&first].into_iter().chain(attached()).cloned().collect();
+            return Ok(http::whole(StatusCode::OK, http::EVENT_STREAM, parts.concat()));
         }
         let rest = stream::unfold(open, |mut open| async { Some((open.next().await?, open)) });
         Ok(http::events(stream::iter([first]).chain(rest)))
@@ -223,6 +227,9 @@ impl Calls {
             foreign.host.go_on_recording();
         }
         secrets::learn(variables.remove(SECRETS).flatten())?;
+        if foreign.host.tape_path().is_some() {
+            secrets::learn_arguments(&arguments);
+        }
         let parameters = variables.remove(PARAMETERS).flatten().unwrap_or_default();
         let shown = secrets::hide_parameters(&parameters, &arguments);
         foreign.host.check_tape().await.map_err(|error| match error {
@@ -426,9 +433,11 @@ impl OpenCall {
             return http::event("env", &json!({ "names": [] }));
         }
         self.stage = Stage::Computing;
-        let ticket =
-            self.calls.claims.get(id).ok().and_then(|it| it.call.ticket.as_ref()?.to_text());
-        let claim = http::event("claim", &json!({ "claim": id, "ticket": ticket }));
+        let granted = self.calls.claims.get(id).ok();
+        let ticket = granted.as_ref().and_then(|it| it.call.ticket.as_ref()?.to_text());
+        let renews = granted.is_some_and(|it| it.renews);
+        let claim =
+            http::event("claim", &json!({ "claim": id, "ticket": ticket, "renews": renews }));
         if sent > 0 { [restart(), claim].concat().into() } else { claim }
     }
 

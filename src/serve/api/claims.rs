@@ -24,6 +24,8 @@ pub(super) struct Claims(Mutex<BTreeMap<String, Arc<Claim>>>);
 
 pub(super) struct Claim {
     pub(super) call: Call,
+    /// See [`Call::renews`].
+    pub(super) renews: bool,
     /// The nested calls that have begun, and have not told `call` what they depend on.
     pub(super) unfinished: AtomicUsize,
     result: Mutex<Option<oneshot::Sender<Encoded>>>,
@@ -46,7 +48,8 @@ impl Claims {
     /// Sends the id of a new claim to a client, and waits for its result. `None` if it leaves.
     pub(super) async fn grant(&self, call: Call, client: mpsc::Sender<String>) -> Option<Encoded> {
         let (result, committed) = oneshot::channel();
-        let claim = Claim { call, unfinished: 0.into(), result: Mutex::new(Some(result)) };
+        let renews = call.renews().await;
+        let claim = Claim { call, renews, unfinished: 0.into(), result: Mutex::new(Some(result)) };
         let granted = Granted(self, random_name().ok()?.to_string());
         lock(&self.0).insert(granted.1.clone(), Arc::new(claim));
         client.send(granted.1.clone()).await.ok()?;

@@ -33,20 +33,21 @@ pub(super) enum Found<'a> {
 }
 
 impl Dotenv {
-    /// `below` are the files in and below `dirs`.
-    pub(super) fn read(dirs: &[PathBuf], below: &[PathBuf]) -> Self {
+    /// `below` are the files in and below `dirs`, and `named` those that the code names.
+    pub(super) fn read(dirs: &[PathBuf], below: &[PathBuf], named: &[PathBuf]) -> Self {
         let above: BTreeSet<_> = dirs.iter().flat_map(|dir| dir.ancestors()).collect();
         // What this user cannot read, the program cannot either.
         let entries = above.into_iter().flat_map(fs::read_dir).flatten().flatten();
         let is_env_file = |file: &PathBuf| {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let is_below = || dirs.iter().any(|dir| file.starts_with(dir));
-            let has_name = name.starts_with(".env.")
+            let has_name = named.contains(file)
+                || name.starts_with(".env.")
                 || name == ".env"
                 || name.rsplit('.').next() == Some("env") && is_below();
             has_name && !TEMPLATES.iter().any(|it| name.contains(it))
         };
-        let files = entries.map(|entry| entry.path()).chain(below.iter().cloned());
+        let files = entries.map(|entry| entry.path()).chain(below.iter().chain(named).cloned());
         let files: BTreeSet<_> = files.filter(is_env_file).collect();
         let assignments = files.iter().flat_map(|file| read_file(file)).collect();
         Self { dirs: dirs.to_vec(), assignments }
@@ -67,8 +68,9 @@ impl Dotenv {
         }
         let is_usual =
             |it: &Assignment| it.file.ends_with(".env") || it.file.ends_with(".env.local");
-        // A module in a subdirectory may load the file beside it.
-        let mut all = self.assignments.iter().filter(|it| it.name == name);
+        // A module in a subdirectory may load the file beside it, and pydantic's settings ignore
+        // the case of names.
+        let mut all = self.assignments.iter().filter(|it| it.name.eq_ignore_ascii_case(name));
         let Some(first) = found.iter().find(|it| is_usual(it)).or(found.first()) else {
             return all.next().map_or(Found::Nothing, |it| Found::Unclear(&it.file));
         };

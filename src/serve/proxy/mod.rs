@@ -16,6 +16,7 @@ mod echo;
 mod key;
 mod options;
 mod outline;
+pub(crate) mod preload;
 mod project;
 mod provider;
 mod recording;
@@ -228,17 +229,33 @@ impl Proxy {
         let options: Options =
             serde_json::from_slice(&body).map_err(|error| Refusal::invalid(error.to_string()))?;
         let options = options.or(self.defaults.clone());
+        let wants_preload = options.preload;
         let setup = self.host.blocking(move || Setup::new(options)).await;
         let setup = setup.map_err(|error| Refusal::node(&error))?.map_err(Refusal::invalid)?;
         let setup = setup.counted().map_err(|error| Refusal::node(&error))?;
-        let setup = setup.with_tape_of(&self.host).await.map_err(|error| Refusal::tape(&error))?;
+        let mut setup =
+            setup.with_tape_of(&self.host).await.map_err(|error| Refusal::tape(&error))?;
         let keys = setup.missing_keys(&self.host).await.map_err(|error| Refusal::tape(&error))?;
-        let env = Value::from_iter(setup.variables(&format!("http://{address}"), &self.secret));
+        let url = format!("http://{address}");
+        let mut preload = Value::Null;
+        if wants_preload {
+            match self.host.blocking(preload::option).await.map_err(|it| Refusal::node(&it))? {
+                Ok(option) => {
+                    preload =
+                        json!({ "option": option, "routes": setup.routes(&url, &self.secret) });
+                }
+                Err(error) => {
+                    setup.notes.push(format!("cannot write the preload for Node: {error}"))
+                }
+            }
+        }
+        let env = Value::from_iter(setup.variables(&url, &self.secret));
         let body = json!({
             "env": env,
             "upstreams": setup.upstreams(),
             "missing_keys": keys,
             "notes": setup.notes,
+            "preload": preload,
         });
         Ok(http::json(StatusCode::OK, &body))
     }

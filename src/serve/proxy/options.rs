@@ -19,6 +19,8 @@ pub(crate) struct Options {
     pub(crate) env: Option<BTreeMap<String, String>>,
     /// Where the program may look for `.env` files.
     pub(crate) dirs: Vec<PathBuf>,
+    /// Whether the response says how to load the script for Node.
+    pub(crate) preload: bool,
     /// Whether the program is known not to load the project's tests.
     #[serde(skip)]
     pub(crate) runs_no_tests: bool,

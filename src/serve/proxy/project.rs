@@ -12,6 +12,7 @@ const MAX_SOURCES: usize = 2000;
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 const DEPENDENCIES: [&str; 5] =
     ["__pycache__", "node_modules", "site-packages", "target", "vendor"];
+const QUOTES: [char; 3] = ['"', '\'', '`'];
 const SOURCES: [&str; 8] = ["cjs", "js", "mjs", "mts", "py", "sh", "ts", "tsx"];
 
 /// The files in and below some directories, without dependencies and other repositories.
@@ -59,29 +60,82 @@ pub(super) struct Fallback {
     pub(super) value: String,
 }
 
-pub(super) fn fallbacks(files: &[PathBuf], variables: &[&'static str]) -> Vec<Fallback> {
+/// What source files say of base URLs.
+#[derive(Default)]
+pub(super) struct InCode {
+    pub(super) fallbacks: Vec<Fallback>,
+    /// The existing `.env` files that they name, wherever these are.
+    pub(super) env_files: Vec<PathBuf>,
+}
+
+pub(super) fn search<'a>(
+    files: impl Iterator<Item = &'a PathBuf>,
+    variables: &[&'static str],
+) -> InCode {
     let is_source =
         |file: &&PathBuf| SOURCES.iter().any(|it| file.extension() == Some(it.as_ref()));
-    let mut found = Vec::new();
-    for file in files.iter().filter(is_source).take(MAX_SOURCES) {
+    let mut found = InCode::default();
+    for file in files.filter(is_source).take(MAX_SOURCES) {
         let text = read(file);
         for &variable in variables {
-            for (at, _) in text.match_indices(variable) {
-                if let Some(value) = fallback(&text[..at], &text[at + variable.len()..]) {
-                    found.push(Fallback { file: file.clone(), variable, value: value.to_owned() });
-                }
+            let places = text.match_indices(variable).map(|(at, _)| text.split_at(at));
+            let looked_up =
+                places.filter_map(|(before, it)| fallback(before, &it[variable.len()..]));
+            for value in looked_up.chain(declared_default(&text, variable)) {
+                found.fallbacks.push(Fallback {
+                    file: file.clone(),
+                    variable,
+                    value: value.to_owned(),
+                });
             }
+        }
+        for path in text.lines().filter_map(env_file_in) {
+            // The code may start from any directory above itself. The nearest is likeliest.
+            let mut starts = file.ancestors().map(Path::to_owned).chain(std::env::home_dir());
+            found.env_files.extend(starts.find_map(|dir| dir.join(&path).canonicalize().ok()));
         }
     }
     found
 }
 
+/// The path that the literals of a line spell, if it is that of a `.env` file.
+fn env_file_in(line: &str) -> Option<PathBuf> {
+    if !line.contains(".env") || is_comment(line) {
+        return None;
+    }
+    let mut path = PathBuf::new();
+    for literal in line.split(QUOTES).skip(1).step_by(2) {
+        // As in `f"{ROOT}/config/.env"`.
+        let literal = literal.rsplit("}/").next()?;
+        path.push(literal.trim_start_matches("~/"));
+        if literal.split('.').skip(1).any(|it| it == "env") {
+            // A file of this name is searched anyway.
+            return (path != Path::new(".env")).then_some(path);
+        }
+    }
+    None
+}
+
+fn is_comment(line: &str) -> bool {
+    ["#", "//"].iter().any(|mark| line.trim_start().starts_with(mark))
+}
+
+/// The URL in a field of pydantic's settings, or of a schema of the environment such as zod's.
+fn declared_default<'a>(text: &'a str, variable: &str) -> Option<&'a str> {
+    let has_settings = text.contains("BaseSettings");
+    text.lines().find_map(|line| {
+        let (name, rest) = line.split_once(':')?;
+        let is_field = name.trim().eq_ignore_ascii_case(variable)
+            && (has_settings || rest.contains("default"));
+        rest.split(QUOTES).find(|it| is_field && it.starts_with("http"))
+    })
+}
+
 /// The fallback in the code before and after the name of a variable.
 fn fallback<'a>(before: &str, after: &'a str) -> Option<&'a str> {
-    const QUOTES: [char; 3] = ['"', '\'', '`'];
     let line = before.rsplit('\n').next()?.trim_start();
     let is_in_longer_name = before.ends_with(|c: char| c.is_alphanumeric() || c == '_');
-    if is_in_longer_name || line.starts_with('#') || line.starts_with("//") {
+    if is_in_longer_name || is_comment(line) {
         return None;
     }
     let call = before.trim_end_matches(QUOTES).trim_end();
@@ -106,7 +160,26 @@ fn fallback<'a>(before: &str, after: &'a str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    use super::fallback;
+    use super::*;
+
+    #[test]
+    fn files_and_declared_defaults_are_found_in_code() {
+        for (line, expected) in [
+            ("config({ path: '../config/.env', encoding: 'utf8' })", Some("../config/.env")),
+            ("load_dotenv(ROOT / 'etc' / 'app.env')", Some("etc/app.env")),
+            ("load_dotenv(f'{ROOT}/etc/.env.ci')", Some("etc/.env.ci")),
+            ("process.env['A']", None),
+        ] {
+            assert_eq!(env_file_in(line), expected.map(PathBuf::from), "{line}");
+        }
+        for (code, expected) in [
+            ("class S(BaseSettings):\n  v: str = 'http://a'", Some("http://a")),
+            ("  V: z.string().default('http://a'),", Some("http://a")),
+            ("  V: 'http://a',", None),
+        ] {
+            assert_eq!(declared_default(code, "V"), expected, "{code}");
+        }
+    }
 
     #[test]
     fn fallbacks_are_found_in_code() {

@@ -11,7 +11,7 @@ use super::TapedRequest;
 use super::answer::TOOL_NAME;
 use super::dotenv::{Dotenv, Found};
 use super::options::Options;
-use super::project::{self, Fallback};
+use super::project::{self, Fallback, InCode};
 use super::provider::Provider;
 use super::recording::Recorded;
 use super::session::{Session, UNKNOWN_UPSTREAM};
@@ -45,20 +45,18 @@ impl Setup {
             return Err("`dirs` must be absolute paths".to_owned());
         }
         let session = Session::new(&options)?;
-        let mut files = project::files(&options.dirs);
-        let dotenv = Dotenv::read(&options.dirs, &files);
-        if options.runs_no_tests {
-            let is_test = |file: &Path| {
-                let mut below = options.dirs.iter().filter_map(|dir| file.strip_prefix(dir).ok());
-                below.all(project::is_test)
-            };
-            files.retain(|file| !is_test(file));
-        }
-        let fallbacks = match options.policy.as_deref() {
-            // No request leaves the machine.
-            Some("replay") => Vec::new(),
-            _ => project::fallbacks(&files, &Provider::ALL.map(Provider::variable)),
+        let files = project::files(&options.dirs);
+        let is_test = |file: &Path| {
+            let mut below = options.dirs.iter().filter_map(|dir| file.strip_prefix(dir).ok());
+            below.all(project::is_test)
         };
+        let loadable = files.iter().filter(|file| !(options.runs_no_tests && is_test(file)));
+        let InCode { fallbacks, env_files } = match options.policy.as_deref() {
+            // No request leaves the machine.
+            Some("replay") => InCode::default(),
+            _ => project::search(loadable, &Provider::ALL.map(Provider::variable)),
+        };
+        let dotenv = Dotenv::read(&options.dirs, &files, &env_files);
         for assignment in &dotenv.assignments {
             Redaction::learn(&assignment.name, &assignment.value);
         }

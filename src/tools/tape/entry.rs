@@ -94,16 +94,20 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
 /// Names the secret in a result, also if it is split over the items of a stream.
 fn leak(host: &Host, arguments: &Json, items: &[Bytes], value: &Bytes) -> Option<String> {
     let (mut encoded, mut fields) = (String::new(), Joined::default());
+    // Items may be the lines of a model's response, without their line breaks.
+    let mut in_lines = Joined::default();
     for part in items.iter().chain([value]) {
         encoded += &String::from_utf8_lossy(part);
         if let Ok(json) = decode(part).map(Any::tagged).and_then(serde_json::to_value) {
             fields.push(&json);
+            let lines = json.as_array().into_iter().flatten().chain([&json]);
+            lines.filter_map(Redaction::text_of).for_each(|line| in_lines.push_text(&line));
         }
     }
     // The strings of a model's response are JSON themselves.
     let mut inner = Joined::default();
     fields.texts().for_each(|text| inner.push_text(&text));
-    let joined: Vec<_> = fields.texts().chain(inner.texts()).collect();
+    let joined: Vec<_> = fields.texts().chain(inner.texts()).chain(in_lines.texts()).collect();
     let texts: Vec<_> = [&*encoded].into_iter().chain(joined.iter().map(|it| &**it)).collect();
     host.redaction_rules().leak(arguments, &texts)
 }

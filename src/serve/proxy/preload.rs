@@ -11,14 +11,19 @@ use std::path::{Path, PathBuf};
 use crate::id::Digest;
 
 /// Tells the script where requests go.
-pub(super) const ROUTES_VARIABLE: &str = "EVALMESH_PROXY_ROUTES";
+pub(crate) const ROUTES_VARIABLE: &str = "EVALMESH_PROXY_ROUTES";
 const SCRIPT: &str = include_str!("preload.cjs");
 
-/// The user's `NODE_OPTIONS`, after the option that loads the script.
-pub(super) fn node_options() -> io::Result<OsString> {
+/// The option of Node that loads the script.
+pub(super) fn option() -> io::Result<String> {
     let file = install()?;
     let file = file.to_str().ok_or_else(|| io::Error::other("its path is not UTF-8"))?;
-    let option = format!("--require \"{}\"", file.replace('\\', r"\\").replace('"', "\\\""));
+    Ok(format!("--require \"{}\"", file.replace('\\', r"\\").replace('"', "\\\"")))
+}
+
+/// The user's `NODE_OPTIONS`, after that option.
+pub(crate) fn node_options() -> io::Result<OsString> {
+    let option = option()?;
     let own = std::env::var_os("NODE_OPTIONS").unwrap_or_default();
     if own.to_string_lossy().contains(&option) {
         return Ok(own);
