@@ -37,6 +37,7 @@ impl Redaction {
     #[cfg(feature = "cli")]
     pub(crate) fn learn(name: &str, value: &str) {
         const MAX_LEARNED: usize = 256;
+        const MAX_OF_ONE_NAME: usize = 64;
         let in_url = url_credentials(value).find_map(|it| value[it].split_once(':'));
         let value = match in_url {
             // `postgres://inventory:inventory@db` has a word of the project.
@@ -48,7 +49,12 @@ impl Redaction {
             return;
         }
         let mut learned = LEARNED.lock().unwrap_or_else(PoisonError::into_inner);
-        learned.retain(|known| known.value != value);
+        // The values of one field must not push out all others.
+        let mut namesakes = 0;
+        learned.retain(|known| {
+            namesakes += usize::from(known.name == name);
+            known.value != value && (known.name != name || namesakes < MAX_OF_ONE_NAME)
+        });
         learned.push_front(Known { name: name.to_owned(), value: value.to_owned() });
         learned.truncate(MAX_LEARNED);
     }
@@ -188,21 +194,38 @@ impl Redaction {
 /// Whether a client's variable has a secret. If its name leaves doubt, the value must look like one.
 #[cfg(feature = "cli")]
 fn holds_secret(name: &str, value: &str) -> bool {
+    const VARIANTS: [&str; 12] = [
+        "BACKUP",
+        "BASE",
+        "DEV",
+        "LIVE",
+        "NEW",
+        "OLD",
+        "PRIMARY",
+        "PROD",
+        "PRODUCTION",
+        "SECONDARY",
+        "STAGING",
+        "TEST",
+    ];
     if Redaction::is_credential(name) {
         return true;
     }
-    let is_path = value.starts_with(['/', '.', '~']) || value.contains("://");
-    if is_setting(name) || is_path || !has_digit(value) || value.contains(' ') {
-        return false;
-    }
+    let is_variable = !name.contains(char::is_lowercase);
     let name = normalized(name);
     let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '_');
-    // `API_TOKEN_PROD` and `API_KEYS` begin with the name of a credential.
-    let mut starts = name.match_indices('_').map(|(at, _)| &name[..at]).chain([name]);
-    starts.any(|start| Redaction::is_credential(start.trim_end_matches('S')))
-        || ["_PASS", "_PWD"].iter().any(|it| name.ends_with(it))
-        // `SERPAPI_KEY` is a secret, and `SORT_KEY` is not.
-        || (name.ends_with("_KEY") && value.len() >= 16)
+    let (start, last) = name.rsplit_once('_').unwrap_or(("", name));
+    // `SERPAPI_KEY` is a secret, and `SORT_KEY` is not.
+    if last == "KEY" && !start.is_empty() && value.len() >= 16 {
+        return has_digit(value);
+    }
+    let has_name = Redaction::is_credential(name.trim_end_matches('S'))
+        || (!start.is_empty() && ["PASS", "PWD"].contains(&last))
+        || (VARIANTS.contains(&last) && Redaction::is_credential(start))
+        // `TOKEN_ADDRESS` has data, unlike `API_KEY_OF_ADA`.
+        || (is_variable && !is_setting(name) && ["API_KEY_", "PASSWORD_"].iter().any(|it| name.contains(it)));
+    let is_place = value.starts_with(['/', '.', '~']) || value.contains("://");
+    has_name && has_digit(value) && !is_place && !value.contains(' ')
 }
 
 fn is_setting(name: &str) -> bool {
@@ -327,7 +350,7 @@ const SETTINGS: [&str; 18] = [
     "ENCODING",
     "ENDPOINT",
     "FILE",
-    "HEADER",
+    "ADDRESS",
     "HOST",
     "IP",
     "LIMIT",
@@ -382,7 +405,7 @@ mod tests {
             assert!(holds_secret(name, "Zebra94horse"), "{name}");
             assert!(!holds_secret(name, "/run/keys/1"), "{name}");
         }
-        for name in ["TOKENIZER_MODEL", "SECRET_NAME", "SORT_KEY", "PWD"] {
+        for name in ["TOKENIZER_MODEL", "SECRET_NAME", "SORT_KEY", "PWD", "token_id"] {
             assert!(!holds_secret(name, "gpt-4o-mini"), "{name}");
         }
     }

@@ -24,23 +24,18 @@ pub(super) fn learn_arguments(arguments: &Any) {
     fn search(json: &Json) {
         json.as_array().into_iter().flatten().for_each(search);
         for (name, value) in json.as_object().into_iter().flatten() {
-            // In the labels of a form, `password` has a phrase.
-            if value.as_str().is_some_and(|it| it.contains(|c: char| c.is_ascii_digit())) {
-                learn_field(name, value);
+            // Unlike a variable, a field such as `cache_key` has data. In the labels of a form,
+            // `password` has a phrase.
+            if let Some(text) = value.as_str()
+                && Redaction::default().is_secret_field(name)
+                && text.contains(|it: char| it.is_ascii_digit())
+            {
+                Redaction::learn(name, text.trim_start_matches("Bearer "));
             }
             search(value);
         }
     }
     serde_json::to_value(arguments).iter().for_each(search);
-}
-
-fn learn_field(name: &str, value: &Json) {
-    // Unlike a variable, a field such as `cache_key` has data.
-    if Redaction::default().is_secret_field(name)
-        && let Some(text) = Redaction::text_of(value)
-    {
-        Redaction::learn(name, text.trim_start_matches("Bearer "));
-    }
 }
 
 /// The arguments without the values of parameters such as `password`, if there are any. `names` is
@@ -57,8 +52,10 @@ pub(super) fn hide_parameters(names: &str, arguments: &Any) -> Option<Encoded> {
         bare => std::slice::from_mut(bare),
     };
     for (name, value) in names.into_iter().zip(values) {
-        // The result may repeat it.
-        learn_field(name, value);
+        if let Some(text) = Redaction::text_of(value) {
+            // The result may repeat it.
+            Redaction::learn(name, &text);
+        }
         // `max_tokens` is a number, and no secret.
         let is_plain = value.is_null()
             || value.is_boolean()
