@@ -72,6 +72,8 @@ export class Exchange {
   #claim?: { address: Address; id: string };
   /** With it, the next node goes on where the lookup has ended. */
   #ticket?: string;
+  /** Whether its run may replace an answer that has expired or was retracted. */
+  #renews = false;
   readonly delivered: Delivered;
   #isVolatile = false;
   /** Whether the claim ended during the run: the node exited, or another caller was faster. */
@@ -298,7 +300,7 @@ export class Exchange {
     } else if (this.#parent) {
       return this.#parent.modelHeaders();
     }
-    if (this.#isRefresh) headers.push(["x-evalmesh-refresh", "1"]);
+    if (this.#isRefresh || this.#renews) headers.push(["x-evalmesh-refresh", "1"]);
     return headers;
   }
 
@@ -469,7 +471,8 @@ export class Exchange {
     const nested = isNested ? asNested(tool, outer.#tool, outer, outer.isTaped) : {};
     const own = { "=copy": tool.copy, "=resumed": isResumed ? "yes" : undefined };
     const told = {
-      "=secrets": secrets(this.#tape),
+      "=secrets": secrets(this.#tape, this.question.named),
+      "=parameters": this.question.parameters,
       "=former": this.question.formerKey,
       // The miss of a former key is not another one of the run.
       "=probe": this.#former && "yes",
@@ -547,7 +550,8 @@ export class Exchange {
       if (name === "env") {
         (data as { names: string[] }).names.forEach((it) => this.#tool.variables.add(it));
       } else if (name === "claim") {
-        const { claim, ticket } = data as { claim: string; ticket?: string };
+        const { claim, ticket, renews } = data as { claim: string; ticket?: string; renews?: true };
+        this.#renews = renews ?? false;
         this.#claim = { address: response.address, id: claim };
         this.#ticket ??= ticket;
         this.question.noteClaim();

@@ -14,7 +14,9 @@ interface Created {
 }
 
 const PROXY = /^\/proxy\/\w+\.[\w-]+\//;
-const MAY_BE_SECRET = /KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTHORIZATION/i;
+const MAY_BE_SECRET = /KEY|TOKEN|SECRET|PASS|_PWD|CREDENTIAL|AUTHORIZATION/i;
+const SECRET_PARAMETER = /API_?KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTHORIZATION/i;
+const URL_WITH_USER = /:\/\/[^/]*@/;
 /** The secrets that the node was told last. */
 let told: string | undefined;
 
@@ -47,9 +49,13 @@ function tellSecrets(): void {
     .catch(() => undefined);
 }
 
-/** The variables that may be secret, if the call has a tape. The node keeps them off it. */
-export function secrets(tape: string | undefined): string | undefined {
+/** The variables and arguments that may be secret, if there is a tape to keep them off. */
+export function secrets(tape?: string, given: [string, unknown][] = []): string | undefined {
   if (!tape) return undefined;
-  const found = Object.entries(process.env).filter(([name]) => MAY_BE_SECRET.test(name));
-  return JSON.stringify(Object.fromEntries(found));
+  const variables = Object.entries(process.env).filter(
+    ([name, value = ""]) => MAY_BE_SECRET.test(name) || URL_WITH_USER.test(value),
+  );
+  const isText = (it: unknown) => typeof it === "string" && !/\p{Surrogate}/u.test(it);
+  const args = given.filter(([name, value]) => SECRET_PARAMETER.test(name) && isText(value));
+  return JSON.stringify(Object.fromEntries([...variables, ...args]));
 }

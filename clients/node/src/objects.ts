@@ -69,7 +69,13 @@ export function propertyOf(
 
 /** The members of a prototype that are not in the text of its class, such as decorated methods. */
 export function addedTo(prototype: object, text: string): (string | symbol)[] {
-  return Reflect.ownKeys(prototype).filter((key) => !isIn(text, memberOf(prototype, key)));
+  return Reflect.ownKeys(prototype).filter((key) => {
+    const own: Record<string, unknown> = { ...Object.getOwnPropertyDescriptor(prototype, key) };
+    if (!("value" in own)) return [own.get, own.set].some((it) => it && !isIn(text, it));
+    if (!isIn(text, own.value)) return true;
+    // It may be another name for one of several methods.
+    return typeof key === "string" && key !== "constructor" && nameOf(own.value as object) !== key;
+  });
 }
 
 /** Whether a value is a function that is written in this text. */
@@ -141,6 +147,11 @@ export function isCollection(value: unknown): boolean {
 /** Whether a method of this name changes a collection. */
 export function changes(method: string): boolean {
   return CHANGES.has(method);
+}
+
+/** Whether a method of this name makes a collection a queue, and not a registry. */
+export function drains(method: string): boolean {
+  return ["pop", "shift", "splice"].includes(method);
 }
 
 /** What a collection, module or other object holds. */

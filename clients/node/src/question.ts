@@ -7,6 +7,7 @@ import { withoutRoot } from "./constants.js";
 import { type Definition, describe, encodeArguments, keysOf, policyOf } from "./definition.js";
 import { warnOnce } from "./errors.js";
 import type { Present } from "./identity.js";
+import { parametersOf } from "./source.js";
 import type { Plain } from "./values.js";
 
 /** Tells the node for which calls the policy `once` decides together. */
@@ -85,6 +86,18 @@ export class Question {
   /** The arguments as JSON. */
   get arguments(): string {
     return this.#encoded.json;
+  }
+
+  /** The arguments with the names of their parameters, by which the node knows a password. */
+  get named(): [string, unknown][] {
+    const names = parametersOf(this.#tool.function);
+    return this.#args.map((it, index) => [names[index + 1] ?? "", it]);
+  }
+
+  /** Those names, unless the arguments are wrapped because their number is another. */
+  get parameters(): string | undefined {
+    if (this.#args.length !== this.#tool.function.length - 1) return undefined;
+    return this.named.map(([name]) => name).join();
   }
 
   /** The request for a node's answer of version 0.1. It may be stale, so it is not the default. */

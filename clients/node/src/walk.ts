@@ -14,9 +14,10 @@ import { Worker } from "node:worker_threads";
 
 import { SECRET, Texts } from "./constants.js";
 import { type Facts, belowTopLevel, factsOf, isCaptured, usesIn } from "./facts.js";
+import { Held } from "./held.js";
 import type { Inspector, Internals, Scope } from "./inspector.js";
-import { addedTo, changes, classOf, entriesOf, exportedName, isCollection } from "./objects.js";
-import { isIn, isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
+import { addedTo, changes, classOf, drains, exportedName, isCollection } from "./objects.js";
+import { isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
 import { addedToProcess, isMethodIn, isOfRuntime, mixinsOf, ownerOf } from "./objects.js";
 import { type Home, pathInPackage } from "./project.js";
 import type { Path, Use } from "./source.js";
@@ -41,14 +42,8 @@ interface Way {
   name: string;
   /** Whether a `key` stands for the values that this function has captured. */
   skipsCaptured?: boolean;
-}
-
-/** A search for functions in one object. */
-interface Search {
-  found: string[];
-  /** How many more entries it may look at. */
-  left: number;
-  seen: Set<object>;
+  /** The scope of the variable, since another one may have its name. */
+  scope?: string;
 }
 
 /** The function of a tool. */
@@ -67,9 +62,6 @@ export const tools = new WeakMap<object, { name: string; label: () => string; fo
 const MAX_VALUES = 2000;
 /** How many functions of a library may lie between a wrapper and the function that it wraps. */
 const MAX_WRAPPERS = 3;
-/** How much of a mutable object is searched for functions at each call. */
-const MAX_ENTRIES = 2000;
-const MAX_LEVELS = 4;
 const OF_TOOL = ["options", "sample", "forget", "answer"];
 const INPUTS_OF_PROCESS = ["env", "argv", "cwd"];
 const READS_INPUTS = new Map<unknown, string>([
@@ -80,8 +72,6 @@ const DYNAMIC = new Map([
   [META_ENV, "import.meta.env"],
   ["eval", "eval"],
 ]);
-/** Objects that have more than `MAX_ENTRIES` entries, and no function among the first ones. */
-const largeData = new WeakSet<object>();
 
 export class Walk {
   readonly #inspector: Inspector;
@@ -92,19 +82,16 @@ export class Walk {
   /** Different symbols can have one description. */
   readonly #symbols: symbol[] = [];
   readonly #pending: (() => string)[] = [];
-  /** The classes of instances inside other objects. They are numbered last; see `from`. */
-  readonly #innerClasses: object[] = [];
+  readonly #held: Held;
   /** The functions of other tools. They come after all else, since they warn themselves. */
   readonly #otherTools: Root[] = [];
   readonly #named: string[] = [];
   #isQuiet = false;
-  /** What `#held` has returned. */
-  readonly #searched = new Map<object, string>();
   /** The methods whose `this` has been followed, by their objects. */
   readonly #methods = new Map<unknown, Set<unknown>>();
   /** The variables of ES modules, by script. All their functions see the same ones. */
   readonly #modules = new Map<string | undefined, Scope>();
-  /** The paths that the code assigns, each after the id of its script. */
+  /** The paths that the code assigns, as `placeOf` writes them. */
   readonly #assigned: Set<string>;
   /** A tape must replay under mocks and without secrets, so less counts there. */
   readonly #isTaped: boolean;
@@ -117,6 +104,12 @@ export class Walk {
     this.#texts = new Texts(home.root);
     this.#assigned = assigned;
     this.#isTaped = isTaped;
+    this.#held = new Held(inspector, this.#texts, {
+      isTaped,
+      describe: (value, name) => this.#function(value, { name }),
+      hasOwn: (value) => this.#hasOwn(value),
+      ownClassOf: (value) => this.#ownClassOf(value),
+    });
   }
 
   from(root: object, way: Way): Code {
@@ -128,7 +121,7 @@ export class Walk {
       hash.update(describe());
       if (index < this.#pending.length - 1) continue;
       // An instance that the code makes on first use adds nothing now, and so keeps the digest.
-      for (const it of this.#innerClasses.splice(0)) this.#function(it, { name: nameOf(it) });
+      for (const it of this.#held.takeLast(this.#numbers)) this.#function(it, { name: nameOf(it) });
       if (index < this.#pending.length - 1) continue;
       this.#isQuiet = true;
       for (const it of this.#otherTools) hash.update(this.#function(it.value, it.way));
@@ -167,11 +160,11 @@ export class Walk {
   }
 
   #object(value: object, name: string): string {
-    if (types.isRegExp(value)) return String(value) + this.#held(value, name);
+    if (types.isRegExp(value)) return String(value) + this.#held.codeIn(value, name);
     if (value === console) return "console";
     const isData = !types.isProxy(value) && (Array.isArray(value) || isPlain(value));
     if (!isData || types.isModuleNamespaceObject(value) || !Object.isFrozen(value)) {
-      return this.#leaveOut(name) + this.#held(value, name);
+      return this.#leaveOut(name) + this.#held.codeIn(value, name);
     }
     // A prototype without a constructor is the project's own object, such as a table of defaults.
     const parent = Object.getPrototypeOf(value) as object | null;
@@ -179,64 +172,6 @@ export class Walk {
       parent && !Object.hasOwn(parent, "constructor") ? this.#object(parent, name) : "";
     const own = () => this.#properties(value, name, Reflect.ownKeys(value));
     return this.#later(value, () => own() + inherited());
-  }
-
-  /** The code of the project in an object whose data is not in the key: its class and functions. */
-  #held(value: unknown, name: string): string {
-    if (typeof value !== "object" || value === null) return "";
-    let text = this.#searched.get(value);
-    if (text !== undefined) return text;
-
-    const type = this.#ownClassOf(value);
-    text = type ? this.#function(type, { name }) : "";
-    if (!largeData.has(value)) {
-      const search: Search = { found: [], left: MAX_ENTRIES, seen: new Set() };
-      this.#search(value, name, MAX_LEVELS, search);
-      if (search.left < 0 && search.found.length === 0) largeData.add(value);
-      text += search.found.join();
-    }
-    this.#searched.set(value, text);
-    return text;
-  }
-
-  #search(owner: object, name: string, levels: number, search: Search): void {
-    if (levels === 0 || search.seen.has(owner)) return;
-    search.seen.add(owner);
-    if (types.isProxy(owner)) {
-      this.#search(this.#inspector.internals(owner).parts, name, levels, search);
-      return;
-    }
-    const type = this.#ownClassOf(owner);
-    if (type) {
-      this.#innerClasses.push(type);
-    } else if (!isCollection(owner) && !isPlain(owner)) {
-      // The instances of libraries hold sockets and listeners, which come and go.
-      if (classOf(owner)) return;
-      this.#search(Object.getPrototypeOf(owner) as object, name, levels - 1, search);
-    }
-
-    for (const [key, value] of entriesOf(owner)) {
-      if (--search.left < 0) return;
-      if (typeof value !== "function" && (typeof value !== "object" || value === null)) continue;
-      const step = typeof key === "string" || typeof key === "number" ? String(key) : "";
-      const way = { name: `${name}.${step}` };
-      if (type && this.#isState(type, step, value)) continue;
-      if (typeof value === "object") {
-        this.#search(value, way.name, levels - 1, search);
-      } else if (this.#hasOwn(value)) {
-        const place = this.#texts.describe(way.name.slice(way.name.indexOf(".")));
-        search.found.push(place + this.#function(value, way));
-      }
-    }
-  }
-
-  /** Whether a field has what the class itself puts there, such as a queue of callbacks. */
-  #isState(type: object, field: string, value: object): boolean {
-    const facts = this.#facts(type);
-    if (typeof value === "function") return isIn(facts.text, value);
-    const isChanged = ({ path }: Use) =>
-      path[0] === "this" && path[1] === field && path.some(changes);
-    return isCollection(value) && this.#uses(facts).some(isChanged);
   }
 
   #ownClassOf(value: object): object | undefined {
@@ -327,7 +262,7 @@ export class Walk {
     }
     const [, receiver, given = []] = this.#inspector.internals(value).parts;
     if (types.isProxy(value)) {
-      const traps = this.#held(receiver, way.name);
+      const traps = this.#held.codeIn(receiver, way.name);
       return this.#leaveOut(way.name) + this.#function(target, way) + traps;
     }
     const held = [receiver, ...(given as unknown[])].map((it) => this.#captured(it, way));
@@ -337,7 +272,7 @@ export class Walk {
 
   /** A value, or only its code if a `key` stands for the rest. What that code captures counts. */
   #captured(value: unknown, way: Way): string {
-    if (way.skipsCaptured && typeof value !== "function") return this.#held(value, way.name);
+    if (way.skipsCaptured && typeof value !== "function") return this.#held.codeIn(value, way.name);
     return this.#value(value, { name: way.name });
   }
 
@@ -363,7 +298,7 @@ export class Walk {
       for (const { path, isAssigned } of this.#uses(facts)) {
         if (path[0] === name && (isAssigned || path.some(changes))) this.#assigned.add(variable);
       }
-      return (!this.#assigned.has(variable) && this.#held(value, way.name)) || [];
+      return (!this.#assigned.has(variable) && this.#held.codeIn(value, way.name)) || [];
     });
   }
 
@@ -409,7 +344,8 @@ export class Walk {
     const uses = this.#uses(facts);
     if (facts.text.includes("import.meta")) this.#texts.hasRoot = true;
     for (const { path } of uses.filter((it) => it.isAssigned)) {
-      this.#assigned.add(`${facts.script} ${path.join(".")}`);
+      const scope = scopes.find((it) => path[0] in it.object)?.description;
+      this.#assigned.add(placeOf(facts, { name: path.join("."), scope }));
     }
     const user = { ...way, skipsCaptured: way.skipsCaptured && !this.#isWrapper(uses, scopes) };
     const texts = uses.map(({ path }) => this.#variable(path, scopes, facts, user));
@@ -474,7 +410,8 @@ export class Walk {
     }
     const scope = scopes.find((it) => name in it.object);
     if (!scope) return this.#global(path, facts);
-    const way = { name, skipsCaptured: user.skipsCaptured && isCaptured(scope, scopes) };
+    const skipsCaptured = user.skipsCaptured && isCaptured(scope, scopes);
+    const way = { name, skipsCaptured, scope: scope.description };
     return this.#follow(scope.object[name], path.slice(1), facts, way);
   }
 
@@ -527,7 +464,12 @@ export class Walk {
   #follow(value: unknown, rest: string[], facts: Facts, way: Way): string {
     const { name } = way;
     const [next, ...others] = rest;
-    if (this.#assigned.has(`${facts.script} ${name}`)) return this.#leaveOut(name);
+    const place = placeOf(facts, way);
+    const state = () => {
+      if (!this.#assigned.has(`${place} as a queue`)) this.#held.noteState(value, name);
+      return this.#leaveOut(name);
+    };
+    if (this.#assigned.has(place)) return state();
     if (value === process.env) {
       return this.#leaveOut(next && next !== ENTRY ? `${name}.${next}` : name);
     }
@@ -539,11 +481,11 @@ export class Walk {
       if (added === undefined || (typeof added === "function" && !this.#isOwn(added))) return "";
       return this.#follow(added, others, facts, { name: `${name}.${next}` });
     }
-    const entries = `${facts.script} ${name}.${ENTRY}`;
-    const whole = () =>
-      this.#assigned.has(entries) ? this.#leaveOut(name) : this.#captured(value, way);
+    const entries = `${place}.${ENTRY}`;
+    const whole = () => (this.#assigned.has(entries) ? state() : this.#captured(value, way));
     if (next === undefined || next === ENTRY) return whole();
     if (isCollection(value) && changes(next)) this.#assigned.add(entries);
+    if (isCollection(value) && drains(next)) this.#assigned.add(`${place} as a queue`);
     const inner = { ...way, name: `${name}.${next}` };
     if (typeof value === "function") {
       const property = this.#undescribed(value, next);
@@ -587,7 +529,7 @@ export class Walk {
     if (followed.has(method)) return "";
     this.#methods.set(owner, followed.add(method));
     const texts = uses.map(({ path: [, ...rest], isAssigned }) => {
-      if (isAssigned) this.#assigned.add(`${user.script} ${[way.name, ...rest].join(".")}`);
+      if (isAssigned) this.#assigned.add([placeOf(user, way), ...rest].join("."));
       return this.#follow(owner, rest, user, way);
     });
     return texts.filter(Boolean).join();
@@ -600,4 +542,8 @@ export class Walk {
   #uses(facts: Facts): Use[] {
     return usesIn(this.#inspector, facts);
   }
+}
+
+function placeOf(user: Facts, way: Way): string {
+  return `${user.script} ${way.scope} ${way.name}`;
 }

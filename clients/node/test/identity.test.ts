@@ -34,6 +34,11 @@ async function isHit(made: Tool<[], unknown> | Promise<Tool<[], unknown>>): Prom
 
 // `USED` and `UNUSED` are the places of edits. `f` returns `USED`.
 const PROGRAMS = [
+  `class A { n1() { return 1; } n2() { return 2; } } A.prototype.n = A.prototype.nUSED;
+   const f = () => new A().n();`,
+  `const N = USED; class A { get n() { return this.m; } }
+   Object.defineProperty(A.prototype, "n", { set(m) { this.m = m * N; } });
+   const f = () => Object.assign(new A(), { n: 1 }).n;`,
   `const N = USED, other = UNUSED; const f = () => N, g = () => other;`,
   `function a() { return b(); } function b() { return USED; } const f = () => a();`,
   `const retry = (g) => (...all) => g(...all); const f = retry(() => USED);`,
@@ -110,6 +115,15 @@ const PROGRAMS = [
 
 /** Code behind a mutable object, which counts although the tool has `key: null`. */
 const HELD = [
+  `class A { #g; constructor(g) { this.#g = g; } n() { return this.#g(); } }
+   const a = new A(() => USED); const f = () => a.n();`,
+  `class A { all = new Map(); add(g) { this.all.set(0, g); } n() { return this.all.get(0)(); } }
+   const a = new A(); a.add(() => USED); const f = () => a.n();`,
+  `class A { constructor(g) { this.n = () => g(); } } const a = new A(() => USED);
+   const f = () => a.n();`,
+  `const all = {}; class A { static add(g) { all[0] = g; } static n() { return all[0](); } }
+   A.add(() => USED); const f = () => A.n();`,
+  `const n = USED, tick = ((n) => () => n++)(0); const f = () => (tick(), n);`,
   `const table = { a: () => USED, n: UNUSED }; const f = (_, name = "a") => table[name]();`,
   `const all = [{ run: () => USED }]; const f = () => all.map((it) => it.run())[0];`,
   `const table = new Map([["a", () => USED]]); const f = () => table.get("a")();`,
@@ -328,4 +342,12 @@ test("answers of version 0.1 are used from tapes, and from the node on request",
   writeFileSync("old.jsonl", old + readFileSync("old.jsonl", "utf8"));
   equal(await tool("around paid", () => present(), { version: 1, tape: "old.jsonl" })(), 4);
   await warnings();
+});
+
+test("the value of a parameter such as `password` is not on a tape", async () => {
+  const options = { observed: true, tape: "login.jsonl" };
+  await tool("login", (_, user: string, password: string) => user < password, options)("a", "pw1");
+  await tool("optional", (_, apiKey: string = "") => !apiKey, options)("Zebra01horse");
+  deepEqual(readFileSync("login.jsonl", "utf8").match(/<secret>|pw1|Zebra/g)?.length, 2);
+  ok(!/pw1|Zebra/.test(readFileSync("login.jsonl", "utf8")));
 });

@@ -21,6 +21,8 @@ ARRAYS = [
     np.zeros(2, dtype=[("a", "i4"), ("b", "f8", (2,))]),
     np.zeros((0, 3)),
     np.array(1),
+    np.array(["a", "b" * 50], dtype=np.dtypes.StringDType()),
+    np.array([(1, "a")], dtype=[("a", "i4"), ("b", object)]).view(np.recarray),
     np.float32(0.1),
     np.float64(0.1),
 ]
@@ -46,6 +48,9 @@ TABLES = [
     FRAME.set_index(pd.period_range("2020", periods=3, freq="M")),
     FRAME.set_index(pd.interval_range(0, 3)),
     FRAME[[]],
+    FRAME.dtypes,
+    FRAME.set_index(pd.date_range("2020", periods=3, freq=pd.DateOffset(months=1))),
+    FRAME.set_index(DAYS.tz_convert("dateutil/UTC")),
     FRAME.iloc[:0],
     FRAME["text"],
     FRAME["text"].rename("other"),
@@ -89,3 +94,18 @@ def test_a_change_of_a_hit_changes_no_other():
         array, data = zeros()
         assert (array.sum(), data) == (0, b"a" * 100_000)
         array += 1
+
+
+def test_a_mask_and_its_settings_count_and_come_back():
+    data = np.arange(3, dtype="u1")
+    settings = [
+        {},
+        {"mask": [0, 1, 0]},
+        {"mask": [0, 0, 0]},
+        {"fill_value": 7},
+        {"hard_mask": True},
+    ]
+    for it in settings:
+        miss, hit = (same(np.ma.array(data, **it)) for _ in range(2))
+        assert (repr(hit), hit.hardmask) == (repr(miss), miss.hardmask)
+    assert len(ran) == len(settings)

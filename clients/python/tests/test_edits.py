@@ -45,6 +45,16 @@ def scaled(factor):
 # «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
 # only the loaded class shows.
 FOLLOWED = {
+    "method of a versioned result": "class B:\n def b(self): return «1|2»\n"
+    "@tool(version=1)\ndef A() -> list[B]: pass" + USE,
+    "order of a versioned tuple": "A = collections.namedtuple('A', '«a b|b a»')\n"
+    "@tool(version=1)\ndef f() -> A: pass",
+    "built-in handler": "A = functools.singledispatch(lambda it: 0)\n"
+    "A.register(float, «round|int»)" + USE,
+    "default of a recursive call": "def a(b=«1|2»): return a()\nf = tool(a)",
+    "argument of a decorating object": "class B:\n def __init__(self, n): self.n = n\n"
+    " def __call__(self, g): return functools.wraps(g)(lambda: g() * self.n)\n"
+    "@B(«1|2»)\ndef A(): pass" + KEYED,
     "argument of a context manager": "@contextlib.contextmanager\ndef B(n): yield\n"
     "@B(«1|2»)\ndef A(): pass" + USE,
     "model that a library has made": PYDANTIC
@@ -184,6 +194,8 @@ KEPT = {
 }
 # These edits count, except on a tape.
 LOCAL = [
+    "class B: b = «1|2»\nb = B()\ndef A():\n global b\n b = b" + KEYED,
+    "«|library.even = lambda it: 1»\ndef A():\n from library import even" + USE,
     "PAD_TOKEN = «None|''»\ndef A(): return PAD_TOKEN" + USE,
     "«|library.even = lambda it: 1»\ndef A(): return library.even(1)" + USE,
     "library.config.b = lambda: «1|2»\ndef A(): return library.config.b()" + USE,
@@ -193,6 +205,8 @@ LOCAL = [
     ),
 ]
 WARNED = [
+    ("pickle.loads", "import pickle\ndef A(a): return pickle.loads(a)" + USE),
+    ("library.options", "library.options = library.Step(1)\nA = lambda: library.options.a" + USE),
     ("B", "B = {}\nclass C:\n def c(self): return B\ndef A(c: C): A.__annotations__" + USE),
     ("B", "class DataFrame: pass\nB = DataFrame()\ndef A(db): db.sql('select a from B')" + USE),
     ("A.a", "B = Annotated[int, library.Step(1)]\nclass A(TypedDict): a: list[B]" + USE),
@@ -218,6 +232,8 @@ WARNED = [
 ]
 # The second text runs after the first call, as a later cell of a notebook does.
 CHANGED = [
+    ("A = {}" + KEYED, "A['a'] = lambda: 1"),
+    ("A = {'a': lambda: 1}" + KEYED, "A['a'] = lambda: 2"),
     ("class B(property): pass\nclass A: b = B(len)\nA.b.unit = 1" + USE, "del A.b.unit"),
     ("class B(property): pass\nclass A: b = B(len)\nA.b.unit = 1" + USE, "A.b.unit = 2"),
     ("import pkg as A" + USE + "\n# pkg/__init__.py", "A.b = 1"),

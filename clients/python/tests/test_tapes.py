@@ -372,3 +372,68 @@ def test_a_replay_needs_no_key_that_a_tool_has_read(node, monkeypatch):
     monkeypatch.delenv("MAX_TOKENS")
     with pytest.raises(evalmesh.Missing, match="MAX_TOKENS"):
         settings()
+
+
+ELSEWHERE = """
+import concurrent.futures, os, subprocess, unittest.mock, anthropic, evalmesh, pytest
+from ask import ask
+
+POOL, BASE = concurrent.futures.ProcessPoolExecutor(1), os.environ["OPENAI_BASE_URL"]
+at_import = anthropic.Anthropic()
+paid = evalmesh.tool(observed=True, version=1, name="paid")(lambda: ask("tool", BASE))
+
+@pytest.fixture(scope="module", params=["a", "b"])
+def trial():
+    return ask("trial")
+
+@pytest.mark.tape
+def test_pool(trial):
+    POOL.submit(ask, "pool", BASE).result()
+
+def test_unmarked():
+    POOL.submit(ask, "live").result()
+
+@pytest.mark.tape
+def test_others():
+    with unittest.mock.patch.dict(os.environ, clear=True):
+        assert paid.answer().id
+    body = "{messages: [{role: 'user', content: 'node'}], model: 'm'}"
+    request = "{method: 'POST', body: JSON.stringify(%s)}" % body
+    subprocess.run(["node", "-e", f"fetch('{BASE}/chat/completions', {request})"], check=True)
+    at_import.messages.create(model="m", max_tokens=9, messages=[{"role": "user", "content": "a"}])
+"""
+
+
+def test_workers_children_and_each_set_up_of_a_fixture_have_tapes(pytester, monkeypatch, model):
+    pytester.makepyfile(ask=ASK, test_it=ELSEWHERE)
+    monkeypatch.setenv("OPENAI_BASE_URL", f"{model.url}/v1")
+    monkeypatch.setenv("ANTHROPIC_BASE_URL", model.url)
+    monkeypatch.setenv("ANTHROPIC_API_KEY", "unused")
+    pytester.runpytest_subprocess("--record-mode=once").assert_outcomes(passed=4)
+    calls = {it.stem: it.read_text().count("\n") - 1 for it in Path("tapes/test_it").iterdir()}
+    once = [f"{name}[{it}]" for name in ("fixture-trial", "test_pool") for it in "ab"]
+    assert calls == {**dict.fromkeys(once, 1), "test_others": 4}
+    monkeypatch.delenv("ANTHROPIC_API_KEY")
+    pytester.runpytest_subprocess().assert_outcomes(passed=4)
+    assert [it["messages"][0]["content"] for it in model.requests[8:]] == ["live"]
+
+
+def test_a_tool_that_has_expired_or_was_forgotten_asks_its_model_again(data, monkeypatch, model):
+    monkeypatch.setenv("OPENAI_BASE_URL", f"{model.url}/v1")
+    source = ASK + "import evalmesh\nnews = evalmesh.tool(observed=True, version=1)(ask)\n"
+    steps = ["news('a')", "news.options(max_age=0)('a')", "news.forget('a'), news('a')"]
+    for calls, step in enumerate(steps, 1):
+        subprocess.run([PROGRAM, "tape", "--", sys.executable, "-c", source + step], check=True)
+        assert len(model.requests) == calls
+
+
+@pytest.mark.parametrize("form", ["url", "wide", "lines"])
+def test_a_secret_in_another_form_stays_off_the_tape(node, form):
+    @evalmesh.tool(observed=True, version=1, key=None, name=form, tape="tape.jsonl")
+    def repeat(password):
+        lines = [f'data: {{"text": "{it}"}}' for it in (password[:5], password[5:])]
+        others = {"url": password.replace("@", "%40"), "wide": password.encode("utf-32-le")}
+        yield from lines if form == "lines" else [others[form]]
+
+    with pytest.warns(evalmesh.CacheWarning, match="not on the tape.*secret"):
+        list(repeat("Zebra01@horse"))

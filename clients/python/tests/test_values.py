@@ -322,3 +322,14 @@ print(make(0), make.answer(0).origin)
     assert python(source) == "Later(x=1) memory\n"
     if sys.version_info >= (3, 14):
         assert python(source.replace('"', "")) == "Later(x=1) memory\n"
+
+
+def test_a_result_of_another_encoder_is_a_miss():
+    class Pair(list):
+        pass
+
+    pair = tool(pure=True, version=1, key=None, name="encoded pair")(lambda: Pair([1, 2]))
+    evalmesh.register_type(Pair, list, Pair)
+    assert pair() == [1, 2]
+    evalmesh.register_type(Pair, lambda it: it[::-1], lambda it: Pair(it[::-1]))
+    assert (pair(), pair.answer().origin) == ([1, 2], "memory")

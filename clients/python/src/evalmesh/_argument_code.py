@@ -14,7 +14,8 @@ from typing import Any, Union, get_args, get_origin
 from . import _variants
 from ._identity import Code, follow_local, module_name
 from ._project import Home
-from ._walk import Walk, Way
+from ._walk import Walk
+from ._way import Way
 
 # `MODULE:NAME for TOOL` follows. The inner tool decides what is the project's code.
 PREFIX = "the code of "

@@ -1,9 +1,13 @@
 """The codecs of numpy and pandas. Neither is imported until a stored value needs it."""
 
+import contextlib
 import importlib
 import sys
 from collections.abc import Callable
 from typing import Any
+
+# The value of `dtype.isbuiltin` for a type such as bfloat16.
+_OF_OTHER_PACKAGE = 2
 
 
 class Buffer:
@@ -18,6 +22,10 @@ def name_of(kind: type) -> str:
     package = str(kind.__module__).partition(".")[0]
     if package == "numpy" and issubclass(kind, sys.modules["numpy"].generic):
         return "numpy.scalar"
+    if package == "numpy" and issubclass(kind, sys.modules["numpy"].dtype):
+        return "numpy.dtype"
+    if package == "pandas" and issubclass(kind, _pandas().api.extensions.ExtensionDtype):
+        return "pandas.dtype"
     if package == "pandas" and issubclass(kind, sys.modules["pandas"].Index):
         return (
             f"pandas.{kind.__name__}" if kind.__name__[:5] in ("Range", "Multi") else "pandas.Index"
@@ -35,28 +43,71 @@ def _pandas() -> Any:
     return importlib.import_module("pandas")
 
 
-def _of_array(array: Any) -> Any:
-    order = "F" if array.flags.fnc else "C"
-    if array.dtype == object:
-        return "object", array.shape, order, list(array.ravel(order))
-    if array.dtype.hasobject:
-        raise TypeError(f"an array of {array.dtype} has no form without pointers")
+def _of_dtype(dtype: Any) -> Any:
+    if dtype.kind == "T":
+        missing = {"na_object": dtype.na_object} if hasattr(dtype, "na_object") else {}
+        return {"coerce": dtype.coerce, **missing}
+    if dtype.metadata or dtype.subdtype or dtype.isbuiltin == _OF_OTHER_PACKAGE:
+        raise TypeError(f"the name of the type {dtype} does not describe it")
     try:
-        description = _numpy().lib.format.dtype_to_descr(array.dtype)
+        return _numpy().lib.format.dtype_to_descr(dtype)
     except ValueError as error:
-        raise TypeError(f"an array of {array.dtype} cannot be stored: {error}") from None
-    return description, array.shape, order, Buffer(array.tobytes(order))
+        raise TypeError(f"the type {dtype} cannot be stored: {error}") from None
+
+
+def _dtype(description: Any) -> Any:
+    if type(description) is dict:
+        return _numpy().dtypes.StringDType(**description)
+    return _numpy().lib.format.descr_to_dtype(description)
+
+
+def _of_array(array: Any) -> Any:
+    order, description = "F" if array.flags.fnc else "C", _of_dtype(array.dtype)
+    if not array.dtype.hasobject:
+        return description, array.shape, order, Buffer(array.tobytes(order))
+    if array.dtype.names:
+        return description, array.shape, order, {it: array[it] for it in array.dtype.names}
+    description = "object" if array.dtype == object else description
+    return description, array.shape, order, list(array.ravel(order))
 
 
 def _array(content: Any) -> Any:
     numpy, (description, shape, order, items) = _numpy(), content
     if description == "object":
         return numpy.fromiter(items, object, len(items)).reshape(shape, order=order)
-    dtype = numpy.lib.format.descr_to_dtype(description)
+    dtype = _dtype(description)
+    if type(items) is list:
+        return numpy.array(items, dtype).reshape(shape, order=order)
+    if type(items) is dict:
+        records = numpy.zeros(shape, dtype, order)
+        for name, column in items.items():
+            records[name] = column
+        return records
     if dtype.hasobject:
         raise TypeError("an array of pointers cannot be read")
     data = bytearray(items.data) if isinstance(items.data, bytes) else items.data
     return numpy.ndarray(shape, dtype, data, order=order)
+
+
+def _of_masked(array: Any) -> Any:
+    # Reading it would set the default, which may not fit the type, as 999999 for bytes.
+    fill_value = array.view().fill_value
+    is_default = repr(fill_value) == repr(_numpy().ma.array(array.data).fill_value)
+    return array.data, array.mask, None if is_default else fill_value, bool(array.hardmask)
+
+
+def _masked(content: Any) -> Any:
+    data, mask, fill_value, is_hard = content
+    return _numpy().ma.array(
+        data, mask=mask, fill_value=fill_value, hard_mask=is_hard, shrink=False
+    )
+
+
+def _of_extension_type(dtype: Any) -> Any:
+    empty = _pandas().array([], dtype)
+    if empty.dtype != dtype:
+        raise TypeError(f"{dtype!r} is not complete")
+    return empty
 
 
 def _of_column(column: Any) -> Any:
@@ -91,12 +142,32 @@ def _of_extension(array: Any) -> Any:
     return column, type(array).__name__, getattr(array, "freqstr", None)
 
 
+def _of_frequency(offset: Any) -> Any:
+    if offset is None:
+        return None
+    with contextlib.suppress(ValueError):
+        if _pandas().tseries.frequencies.to_offset(offset.freqstr) == offset:
+            return offset.freqstr
+    settings = {name: it for name, it in offset.kwds.items() if name != "calendar"}
+    described = type(offset).__name__, offset.n, offset.normalize, settings
+    if _frequency(described) != offset:
+        raise TypeError(f"the settings of the frequency {offset!r} do not describe it")
+    return described
+
+
+def _frequency(described: Any) -> Any:
+    if type(described) is str:
+        return described
+    name, count, normalize, settings = described
+    if name not in _pandas().offsets.__all__:
+        raise TypeError(f"{name} is not a frequency of pandas")
+    return getattr(_pandas().offsets, name)(count, normalize, **settings)
+
+
 def _of_index(index: Any) -> Any:
     # The frequency of periods is part of their type.
     is_of_periods = isinstance(index, _pandas().PeriodIndex)
-    frequency = None if is_of_periods else getattr(index, "freqstr", None)
-    if frequency and _pandas().tseries.frequencies.to_offset(frequency) != index.freq:
-        raise TypeError(f"the name of the frequency {index.freq!r} does not describe it")
+    frequency = None if is_of_periods else _of_frequency(getattr(index, "freq", None))
     return _of_column(index), index.name, frequency
 
 
@@ -105,7 +176,7 @@ def _index(content: Any) -> Any:
     values = _column(column)
     index = _pandas().Index(values, values.dtype, name=name, tupleize_cols=False)
     if frequency:
-        index.freq = frequency
+        index.freq = _frequency(frequency)
     return index
 
 
@@ -161,6 +232,13 @@ def _timestamp(content: Any) -> Any:
 CODECS: dict[str, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
     "numpy.ndarray": (_of_array, _array),
     "numpy.scalar": (lambda it: _numpy().array(it), lambda it: it[()]),
+    "numpy.dtype": (_of_dtype, _dtype),
+    "numpy.MaskedArray": (_of_masked, _masked),
+    "numpy.recarray": (lambda it: _numpy().asarray(it), lambda it: it.view(_numpy().recarray)),
+    # Only for arguments: a result would come back as another type.
+    "numpy.memmap": (_of_array, _array),
+    "numpy.matrix": (lambda it: _numpy().asarray(it), lambda it: it.view(_numpy().matrix)),
+    "pandas.dtype": (_of_extension_type, lambda it: it.dtype),
     "pandas.DataFrame": (_of_frame, _frame),
     "pandas.Series": (lambda it: (_of_column(it), it.name, _of_labels(it)), _series),
     "pandas.Index": (_of_index, _index),

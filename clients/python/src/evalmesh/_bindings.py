@@ -3,7 +3,7 @@
 import operator
 import types
 import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 ABSENT: Any = object()
@@ -17,6 +17,10 @@ class Bindings:
         self._attributes: list[tuple[object, str, Any]] = []
         self._sizes: list[tuple[Mapping[Any, Any], int]] = []
         self._contents: list[tuple[Any, list[Any]]] = []
+        self._checks: list[Callable[[], bool]] = []
+
+    def check(self, holds: Callable[[], bool]) -> None:
+        self._checks.append(holds)
 
     def item(self, names: Mapping[str, Any], name: str) -> Any:
         value = names.get(name, ABSENT)
@@ -51,6 +55,7 @@ class Bindings:
         self._attributes += other._attributes
         self._sizes += other._sizes
         self._contents += other._contents
+        self._checks += other._checks
 
     def hold(self) -> bool:
         """Whether all are bound as they were."""
@@ -64,7 +69,10 @@ class Bindings:
         for value, held in self._contents:
             if len(items := _items(value)) != len(held) or any(map(operator.is_not, items, held)):
                 return False
-        return all(len(names) == size for names, size in self._sizes)
+        for names, size in self._sizes:
+            if len(names) != size:
+                return False
+        return not self._checks or all(holds() for holds in self._checks)
 
 
 class _WeakTool(weakref.ref[Any]):

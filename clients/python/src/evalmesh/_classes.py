@@ -21,7 +21,8 @@ from . import _source
 from ._values import attributes, is_model
 
 if TYPE_CHECKING:
-    from ._walk import Walk, Way
+    from ._walk import Walk
+    from ._way import Way
 
 NATIVE = (types.MethodDescriptorType, types.WrapperDescriptorType, types.MethodWrapperType)
 ZONE = datetime.tzinfo
@@ -55,6 +56,9 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
         for _, value in members:
             walk.bindings.content(value)
         texts.append(walk.value(members, dataclasses.replace(whole, is_quiet=way.is_quiet)))
+    if issubclass(kind, tuple) and not walk.has_code:
+        # Its values are stored by position.
+        texts.append(" ".join(getattr(kind, "_fields", ())))
     if walk.has_code:
         source, settings = _source.outline(kind)
         if settings:
@@ -107,7 +111,7 @@ def docstring(text: object) -> str:
 
 
 def _hints(kind: Any) -> dict[str, Any]:
-    if is_model(kind):
+    if is_model(kind) and "__pydantic_generic_metadata__" in vars(kind):
         kind.model_rebuild(raise_errors=False)
         return {name: field.annotation for name, field in kind.model_fields.items()}
     module = sys.modules.get(kind.__module__)

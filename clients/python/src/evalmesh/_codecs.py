@@ -8,13 +8,16 @@ import collections
 import datetime
 import decimal
 import fractions
+import hashlib
+import importlib
+import inspect
 import pathlib
 import uuid
 import zoneinfo
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
-from . import _arrays
+from . import _arrays, _project, _source
 
 T = TypeVar("T")
 
@@ -49,6 +52,31 @@ def _spread(kind: Any) -> Callable[[Any], Any]:
     return lambda arguments: kind(*arguments)
 
 
+def _dateutil() -> Any:
+    return importlib.import_module("dateutil.tz")
+
+
+def _of_zone_file(zone: Any) -> str:
+    name: str = zone._filename.rpartition("zoneinfo/")[2]
+    if _zone_file(name) != zone:
+        raise TypeError(f"the name of {zone!r} does not describe it")
+    return name
+
+
+def _zone_file(name: str) -> Any:
+    if name.startswith(("/", ":")) or ".." in name:
+        raise TypeError(f"{name} is not the name of a time zone")
+    return _dateutil().gettz(name)
+
+
+_ZONES: dict[str, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
+    "dateutil.tzutc": (lambda _: None, lambda _: _dateutil().tzutc()),
+    "dateutil.tzfile": (_of_zone_file, _zone_file),
+    "dateutil.tzoffset": (
+        lambda it: (it.tzname(None), it.utcoffset(None)),
+        lambda it: _dateutil().tzoffset(*it),
+    ),
+}
 _STANDARD: list[tuple[type, Callable[[Any], Any], Callable[[Any], Any]]] = [
     (bytearray, bytes, bytearray),
     (complex, lambda it: (it.real, it.imag), _spread(complex)),
@@ -79,9 +107,11 @@ _STANDARD: list[tuple[type, Callable[[Any], Any], Callable[[Any], Any]]] = [
     (pathlib.PureWindowsPath, str, pathlib.PureWindowsPath),
 ]
 _standard = {kind: Codec(kind.__name__, *functions) for kind, *functions in _STANDARD}
-_of_arrays = {name: Codec(name, *functions) for name, functions in _arrays.CODECS.items()}
-_by_name = {it.name: it for it in _standard.values()} | _of_arrays
+_of_libraries = {name: Codec(name, *it) for name, it in (_arrays.CODECS | _ZONES).items()}
+_by_name = {it.name: it for it in _standard.values()} | _of_libraries
 registered: dict[type, Codec] = {}
+# For the name of each registered codec, a digest of its `encode`. Another may write another form.
+forms: dict[str, str] = {}
 
 
 def register_type(kind: type[T], encode: Callable[[T], Any], decode: Callable[[Any], T]) -> None:
@@ -96,13 +126,19 @@ def register_type(kind: type[T], encode: Callable[[T], Any], decode: Callable[[A
         raise TypeError("register_type takes a class and two functions")
     codec = registered[kind] = Codec(f"user.{kind.__qualname__}", encode, decode)
     _by_name[codec.name] = codec
+    text = getattr(encode, "__qualname__", "")
+    if inspect.isfunction(encode) and not _project.is_installed(encode.__code__.co_filename):
+        text = _source.text(encode.__code__, encode.__globals__)
+    forms[codec.name] = hashlib.sha256(ascii(text).encode()).hexdigest()[:16]
 
 
 def of(kind: type) -> Codec | None:
-    return registered.get(kind) or _standard.get(kind) or _of_arrays.get(_arrays.name_of(kind))
+    return registered.get(kind) or _standard.get(kind) or _of_libraries.get(_arrays.name_of(kind))
 
 
-def named(name: str) -> Codec:
+def named(name: str, form: str | None = None) -> Codec:
     if name not in _by_name:
         raise TypeError(f"the type {name.removeprefix('user.')} is not registered")
+    if form and form != forms.get(name):
+        raise TypeError(f"the type {name.removeprefix('user.')} was stored by another `encode`")
     return _by_name[name]

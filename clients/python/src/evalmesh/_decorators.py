@@ -12,7 +12,8 @@ from ._bindings import TOOL
 from ._kinds import public_name
 
 if TYPE_CHECKING:
-    from ._walk import Walk, Way
+    from ._walk import Walk
+    from ._way import Way
 
 # Another dictionary in a wrapper may be a cache.
 _OPTIONS = re.compile("kw|args|param|option|config|setting")
@@ -47,6 +48,8 @@ def describe(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
             found += [walk.value(tuple(registry), way)] if walk.has_code else []
             if is_own(walk, function):
                 found += [public_name(it) for it in registry.values() if is_of_library(walk, it)]
+                others = [it for it in registry.values() if not inspect.isfunction(it)]
+                found += [walk.value(it, way) for it in others]
         pending += held.values()
         wrapped = vars(inner).get("__wrapped__")
         if isinstance(wrapped, types.FunctionType):
@@ -92,6 +95,23 @@ def _context_manager(walk: "Walk", manager: Any, way: "Way") -> str:
         has_settings = inspect.isfunction(make) and len(inspect.signature(make).parameters) > 1
         return walk.value(manager if has_settings else type(manager), way)
     return walk.value((given["func"], given["args"]), way) + walk.values(given["kwds"], way)
+
+
+def arguments(walk: "Walk", decorator: Any, way: "Way") -> str:
+    """What an instance of the project's class was given, as in `@Cut(2)`, and never changes."""
+    kind = type(decorator)
+    if not walk.has_code or not callable(decorator) or not walk.home.has_class(kind):
+        return ""
+    given, assigned = set[str](), set[str]()
+    for name, method in (pair for base in kind.__mro__ for pair in vars(base).items()):
+        if inspect.isfunction(method) and name == "__init__":
+            given.update(inspect.signature(method).parameters)
+        elif inspect.isfunction(method):
+            stored = _source.uses(method.__code__).assigned_attributes
+            assigned.update(it.rpartition(".")[2] for it in stored)
+    held = getattr(decorator, "__dict__", {})
+    names = [it for it in held if it.lstrip("_") in given and it not in assigned]
+    return walk.values({it: walk.bindings.item(held, it) for it in names}, way) if names else ""
 
 
 def titles(walk: "Walk", held: Mapping[str, Any], way: "Way") -> str:

@@ -255,12 +255,15 @@ class Definition:
             body["keys"] = [*body["keys"], {"@classes": sorted(it.text(is_taped) for it in codes)}]
         if code:
             codes.append(code)
-        has_decimals = False
+        root, has_decimals = None, False
+        for it in codes:
+            root = self.identity.home.root if it.has_root else root
+            has_decimals |= it.has_decimals
         if codes:
             self._check_code(body, codes, is_taped)
-            if any(it.has_decimals for it in codes) or decimal.Decimal in map(type, objects):
-                has_decimals = True
-                _add_decimal_context(body)
+            has_decimals |= decimal.Decimal in map(type, objects)
+        if has_decimals:
+            _add_decimal_context(body)
         if self.identity.given.keeps_keys and self.identity.given.is_memoised:
             self._warn_of_numbered_enums(objects)
         if self._may_shift and self.identity.given.is_memoised:
@@ -273,21 +276,28 @@ class Definition:
         state = None
         if objects and self.identity.given.is_memoised:
             state = self._add_hidden_state(body, values, objects, classes, is_taped)
-        root = self.identity.home.root if any(it.has_root for it in codes) else None
         return Request(body, root, list(classes), has_decimals, state)
 
     def _check_code(self, body: dict[str, Any], codes: list[Code], is_taped: bool) -> None:
-        unfollowed = [name for it in codes for name in it.unfollowed]
-        if self.fields["class"] != "observed" and any(it.has_draws for it in codes):
+        unfollowed: list[str] = []
+        outdated: list[str] = []
+        unknown: list[str] = []
+        has_draws = False
+        for code in codes:
+            unfollowed += code.unfollowed
+            outdated += code.outdated
+            unknown += code.unknown
+            has_draws |= code.has_draws
+        if has_draws and self.fields["class"] != "observed":
             unfollowed.append("the seed of its random numbers")
         self._warn_of_unfollowed(unfollowed)
-        if outdated := [name for it in codes for name in it.outdated]:
+        if outdated:
             self._disable(
                 body,
                 f"the cache of {', '.join(outdated)} has results of code or constants that have "
                 "changed since; call its `cache_clear()`",
             )
-        if not is_taped and (unknown := [name for it in codes for name in it.unknown]):
+        if unknown and not is_taped:
             self._disable(body, f"it uses {', '.join(unknown)}")
 
     def _warn_of_numbered_enums(self, objects: list[Any]) -> None:
@@ -457,10 +467,12 @@ class Definition:
                 f"the argument `{name}` of `{self.name}` cannot be part of a key: {error}; "
                 f'add `ignore=["{name}"]` if it does not affect the result'
             ) from None
+        if not self.is_shared:
+            return named
         # Other languages do not know the names of classes. They can be left out if the annotation
         # implies them.
         with contextlib.suppress(TypeError, UnicodeEncodeError):
-            if self.is_shared and named != (plain := encode(value)):
+            if named != (plain := encode(value)):
                 # A lone surrogate has no plain form.
                 json.dumps(plain, ensure_ascii=False, default=len).encode()
                 implied = encode(_results.load(plain, self._hint(name)), named=True)

@@ -8,8 +8,8 @@ import concurrent.futures
 import contextlib
 import importlib
 import json
+import multiprocessing.pool
 import os
-import re
 import subprocess
 import threading
 import time
@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from . import _models, _node, _wrapping
+from . import _models, _node, _pools, _wrapping
 from ._errors import Unavailable
 from ._tapes import MAY_BE_URL, Sessions, Tape
 
@@ -49,6 +49,15 @@ class Door:
         self._patch(subprocess.Popen, "__init__", self._start_process)
         self._patch(threading.Thread, "start", self._start_thread)
         self._patch(concurrent.futures.ThreadPoolExecutor, "submit", self._submit)
+        _pools.in_use.append(self._tapes)
+        self._patch(concurrent.futures.ProcessPoolExecutor, "submit", self._give_to_process)
+        for name in ("apply_async", "_map_async", "imap", "imap_unordered"):
+            self._patch(multiprocessing.pool.Pool, name, self._give_to_process)
+        clients = [("anthropic", "Anthropic"), ("anthropic", "AsyncAnthropic")]
+        methods: _wrapping.Methods = {it: {"_validate_headers": self._check_key} for it in clients}
+        methods["joblib.externals.loky", "ProcessPoolExecutor"] = {"submit": self._give_to_process}
+        _wrapping.Wrapping(methods).install()
+        self._patch(type(os.environ), "clear", self._clear_variables)
         self._patch(type(os.environ), "__setitem__", self._change_variable)
         self._patch(type(os.environ), "__delitem__", self._change_variable)
         self._patch(type(os.environ), "setdefault", self._set_default)
@@ -118,10 +127,7 @@ class Door:
             # If the node is gone, a request for a model says so. Other requests do not need it.
             with contextlib.suppress(Unavailable):
                 _models.tell_secrets(self.sessions.url, self.sessions.token)
-        base = re.match(r"http://[^/]+/proxy/[^/]+/(openai/v1|\w+)", url)
-        if base and (server := self.sessions.servers.get(base[0])):
-            return (tape.base_url(server) if tape else server.url) + url[base.end() :]
-        return tape.redirect(url) if tape else url
+        return self.sessions.redirect(url, tape)
 
     def _patch(self, owner: type, name: str, hook: Callable[..., Any]) -> None:
         """Calls a hook in place of a method. Its first argument is that method."""
@@ -153,6 +159,23 @@ class Door:
             return function(*args, **kwargs)
 
         return submit(pool, task)
+
+    def _give_to_process(self, give: Any, pool: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if isinstance(pool, multiprocessing.pool.ThreadPool) or self._node.returncode is not None:
+            return give(pool, *args, **kwargs)
+        function, *rest = args or [kwargs.pop("func" if "func" in kwargs else "fn")]
+        return give(pool, _pools.Task.of(function, self.sessions, self._tape()), *rest, **kwargs)
+
+    def _check_key(self, check: Any, *args: Any, **kwargs: Any) -> None:
+        """Anthropic's client can be made without a key, and so may have got no placeholder."""
+        if not (tape := self._tape()) or not tape.is_replay:
+            check(*args, **kwargs)
+
+    def _clear_variables(self, clear: Any, environ: Any) -> None:
+        """The tools of a test stay on its tape under `patch.dict(os.environ, clear=True)`."""
+        clear(environ)
+        if environ is os.environ and self._tapes:
+            environ.update(self._tapes[-1].for_tools)
 
     def _change_variable(self, change: Any, environ: Any, name: str, *value: str) -> None:
         change(environ, name, *value)

@@ -20,14 +20,58 @@ _RUNNING_PACKAGES = ("asyncio", "_asyncio", "concurrent", "multiprocessing", "_p
 _RUNNING = (types.ModuleType, types.FrameType, types.GeneratorType, types.CoroutineType)
 # These add no depth. Whether the attributes of an object are in a dictionary depends on Python.
 _CONTAINERS = (dict, list, tuple, set, frozenset, types.CellType, types.MappingProxyType)
+_TABLES: tuple[Any, ...] = (dict, list, tuple, set, frozenset, collections.deque)
 # Enough for the functions of an agent's tools. Further down is the state of connections.
 _MAX_DEPTH = 3
 # The search must end soon in a large table of data.
 _MAX_OBJECTS = 10_000
+# A search of more objects is not repeated at each call: with and without code among them.
+_MAX_REPEATED, _MAX_REPEATED_IN_DATA = 2000, 100
 
 
-def code_in(value: Any, home: Home) -> list[Any]:
-    """Functions, modules, classes, and the classes of instances. No code of the value runs."""
+class Search:
+    """The code in a value. A handler may be added to a table, or replaced, after the first call."""
+
+    def __init__(self, value: Any, home: Home) -> None:
+        self._value, self._home = value, home
+        self.found, self._size = _code_in(value, home)
+
+    def is_worth_repeating(self) -> bool:
+        if self.found:
+            return self._size <= _MAX_REPEATED
+        return issubclass(type(self._value), _CONTAINERS) and self._size <= _MAX_REPEATED_IN_DATA
+
+    def finds_the_same(self) -> bool:
+        if not self.is_worth_repeating():
+            return True
+        found, self._size = _code_in(self._value, self._home)
+        before = {*map(id, self.found)}
+        has_new = any(id(it) not in before and self._is_handler(it) for it in found)
+        return not has_new and before <= {*map(id, found)}
+
+    def _is_handler(self, code: Any) -> bool:
+        """Closures, and instances of unrelated classes, are likely to be what a run has left."""
+        if not isinstance(code, type):
+            return not is_local(code)
+        known = {name for it in self.found if isinstance(it, type) for name in self._methods(it)}
+        return bool(known & self._methods(code))
+
+    def _methods(self, kind: type) -> set[str]:
+        own = (pair for it in kind.__mro__ if self._home.has_class(it) for pair in vars(it).items())
+        names = {name for name, it in own if type(it) is types.FunctionType}
+        return {it for it in names if not it.startswith("_") or it == "__call__"}
+
+
+def is_local(code: Any) -> bool:
+    return "<locals>" in getattr(code, "__qualname__", "")
+
+
+def _code_in(value: Any, home: Home) -> tuple[list[Any], int]:
+    """Functions, modules, classes, and the classes of instances, and how much it has looked at.
+
+    No code of the value runs.
+    """
+    entries = 0
     found: list[Any] = []
     seen: set[int] = set()
     pending = collections.deque([(value, 0)])
@@ -37,6 +81,7 @@ def code_in(value: Any, home: Home) -> list[Any]:
             continue
         seen.add(id(item))
         kind = type(item)
+        entries += next((it.__len__(item) for it in _TABLES if issubclass(kind, it)), 0)
         if kind in _CONTAINERS:
             pending += [(it, depth) for it in _parts(item)]
             continue
@@ -50,7 +95,8 @@ def code_in(value: Any, home: Home) -> list[Any]:
             found.append(owner)
         if depth < _MAX_DEPTH and not is_class and not _is_running(kind):
             pending += [(it, depth + 1) for it in _parts(item)]
-    return sorted(found, key=lambda it: getattr(it, "__qualname__", it.__name__))
+    found.sort(key=lambda it: getattr(it, "__qualname__", it.__name__))
+    return found, max(len(seen), entries)
 
 
 def is_stand_in(value: Any, home: Home) -> bool:

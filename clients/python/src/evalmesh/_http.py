@@ -26,7 +26,8 @@ from ._values import tag_bytes, to_json
 T = TypeVar("T")
 
 _MAX_IDLE = 8
-_READ_SIZE = 65536
+# The C library would map new pages for a larger buffer.
+_READ_SIZE = 120 << 10
 _MIN_ATTACHED_BYTES = 65536
 _HUGE_PAGE_BYTES = 2 << 20
 # A call may wait for long for another caller's run. So a silence only leads to a probe.
@@ -132,6 +133,9 @@ class Connection:
     async def _take(self, length: int) -> bytearray:
         while len(self._input) < length:
             await self._receive()
+        if len(self._input) == length:
+            taken, self._input = self._input, bytearray()
+            return taken
         taken = self._input[:length]
         del self._input[:length]
         return taken
@@ -154,11 +158,16 @@ class Connection:
 
     async def _read_attachment(self, length: int) -> Any:
         """Reads from the socket straight into a new buffer."""
+        if length <= len(self._body):
+            # An array needs a new buffer, which is aligned.
+            attachment = self._body[:length]
+            del self._body[:length]
+            return attachment
         buffer = _allocate(length)
         with _as_unavailable(), memoryview(buffer) as view:
-            filled = min(len(self._body), length)
-            view[:filled] = self._body[:filled]
-            del self._body[:filled]
+            filled = len(self._body)
+            view[:filled] = self._body
+            self._body.clear()
             while filled < length:
                 if not self._has_chunks:
                     raise ConnectionError("an attachment is cut short")
@@ -189,7 +198,7 @@ class Connection:
         name, data = name.removeprefix("event:").strip(), json.loads(text)
         # The data of an item is the user's.
         if name != "item" and "attachments" in data:
-            attachments = [await self._read_attachment(it) for it in data["attachments"]]
+            attachments = [await self._read_attachment(it) for it in data.pop("attachments")]
             data = _attach(data, attachments)
         return name, data
 
@@ -204,9 +213,11 @@ class Connection:
 
     async def drain(self) -> None:
         """Reads the end of a stream after its last event, so that `close` keeps the connection."""
-        with contextlib.suppress(Unavailable):
-            while self._has_chunks:
+        while self._has_chunks:
+            try:
                 await self._read_chunk()
+            except Unavailable:
+                return
 
     def is_broken(self) -> bool:
         """Whether the node has closed the connection. Another thread may call this."""
@@ -318,9 +329,9 @@ def _attach(data: Any, attachments: list[Any]) -> Any:
         return [_attach(item, attachments) for item in data]
     if type(data) is not dict:
         return data
-    if data.keys() == {"$attached"}:
+    if len(data) == 1 and "$attached" in data:
         return {"$bytes": attachments[data["$attached"]]}
-    if data.keys() == {"$attached_text"}:
+    if len(data) == 1 and "$attached_text" in data:
         return str(attachments[data["$attached_text"]], "utf-8")
     return {key: _attach(item, attachments) for key, item in data.items()}
 

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from . import _classes, _former, _kinds, _source
+from . import _classes, _former, _held, _kinds, _source
 from ._bindings import Bindings
 from ._constants import Texts
 from ._errors import warn_once
@@ -30,7 +30,8 @@ from ._values import (
     to_json,
     type_arguments,
 )
-from ._walk import Walk, Way
+from ._walk import Walk
+from ._way import Way
 
 # For each function with `functools.cache`, and each project: the digest of the code that has
 # filled the cache. It is empty if several have.
@@ -222,9 +223,7 @@ class Identity:
         if of:
             digest = walk.digest([(of, Way(of.__name__))])
         else:
-            result = {"return": self._signature.return_annotation}
-            hint = _classes.resolve(result, self._inner.__globals__, True).get("return")
-            roots = [(hint, Way("its result", by_content=True, is_quiet=True))]
+            roots = [(self.result_hint(), Way("its result", by_content=True, is_quiet=True))]
             if has_code:
                 roots.append((self._function, Way(name)))
             digest = walk.digest(roots, self._inner, self.given.has_key)
@@ -255,6 +254,10 @@ class Identity:
             walk.has_draws and "seed" not in walk.mentioned,
             "" if has_code else digest,
         )
+
+    def result_hint(self) -> Any:
+        result = {"return": self._signature.return_annotation}
+        return _classes.resolve(result, self._inner.__globals__, True).get("return")
 
     def numbered_enums(self, hints: list[Any]) -> list[str]:
         """The enums in these annotations whose values depend on the order of their members."""
@@ -374,6 +377,14 @@ def follow_local(walk: Walk) -> tuple[str, list[str]]:
         local = "+" + other.digest([(tuple(sorted(walk.local)), Way("")), *roots])
         walk.bindings.extend(other.bindings)
         unknown += [f"a stand-in for a library's function, with {it}" for it in other.unfollowed]
+    followed = {*map(id, walk.followed)}
+    held = (code for it in walk.state for code in _held.Search(it, walk.home).found)
+    # Closures are there only once the code has run.
+    others = {id(it): it for it in held if id(it) not in followed and not _held.is_local(it)}
+    if others and walk.has_code:
+        other = Walk(walk.home, texts=walk.texts)
+        local += "+" + other.digest((it, Way("")) for it in others.values())
+        walk.bindings.extend(other.bindings)
     return local, unknown
 
 

@@ -32,7 +32,16 @@ DYNAMIC_IN_MODULES = {
     "pkgutil.resolve_name",
     "runpy.run_module",
     "runpy.run_path",
+    # The objects that these make may be of any class of the project.
+    *(f"{it}.{name}" for it in ("pickle", "cloudpickle", "dill") for name in ("load", "loads")),
+    "pickle.Unpickler",
+    "joblib.load",
+    "torch.load",
+    "pandas.read_pickle",
+    "shelve.open",
 }
+# The objects in which libraries keep what a program has configured.
+SETTINGS = re.compile("(option|setting|config|params|flags|default)s?$", re.IGNORECASE)
 READ_ANNOTATIONS = {"get_type_hints", "get_annotations", "__annotations__", "annotation"}
 # The settings of these packages' wrappers do not change a result.
 NEUTRAL_PACKAGES = {"tenacity", "backoff", "stamina", "cachetools", *sys.stdlib_module_names}
@@ -45,6 +54,8 @@ _IN_EXPRESSION = re.compile(r"(?<!\w)@(\w+(?:\.\w+)*)")
 _MUTABLE_CODECS = ("bytearray", "Counter", "OrderedDict", "deque", "defaultdict", "user.")
 _IMMUTABLE_OF_ARRAYS = (
     "numpy.scalar",
+    "numpy.dtype",
+    "pandas.dtype",
     "pandas.Time",
     "pandas.NA",
     "pandas.NaT",
@@ -113,6 +124,12 @@ def is_mock(value: Any) -> bool:
         # `autospec` makes a function around the mock.
         value = vars(value).get("mock")
     return any(it.__name__ == "NonCallableMock" for it in type(value).__mro__)
+
+
+def is_added_to_builtins(name: str, value: Any) -> bool:
+    """Whether it is a program's own value, or the function that `gettext.install` has put there."""
+    is_standard = name in ("Ellipsis", "NotImplemented") or name.startswith("__")
+    return name == "_" or not is_standard and not callable(value)
 
 
 def is_draw(value: Any) -> bool:

@@ -51,6 +51,9 @@ class Lookup:
     # The task or thread that has an item, while its generator waits.
     holder: object = None
     is_left = False
+    # Whether its run may replace an answer that has expired or was retracted.
+    renews = False
+    _is_hit = False
     _is_volatile = False
     # Whether the claim ended during the run: the node exited, or another caller was faster.
     _is_lost = False
@@ -156,7 +159,7 @@ class Lookup:
             origin = self.answer.origin if self.answer else None
             self._parent.pending.end_call(self, origin, self._lookup_seconds)
         # A connection that the function has opened keeps this call, but must not keep a sample.
-        if not sys.is_finalizing():
+        if not self._is_hit and not sys.is_finalizing():
             self.tool, self._variant = self.tool.unregistered(), None
 
     def stack(self) -> "list[Self]":
@@ -250,6 +253,7 @@ class Lookup:
             elif name == "claim" and self._response:
                 self._claim = (self._response.address, data["claim"])
                 self._ticket = self._ticket or data.get("ticket")
+                self.renews = data.get("renews", False)
                 if self._policy == "once" and self.is_memoised:
                     _RECORDING.add(self._store())
             elif name == "end" and self._made:
@@ -310,6 +314,9 @@ class Lookup:
             if (found := await self._look_up_former()) is None:
                 raise
             return found
+        if self.answer:
+            self._is_hit = True
+            return items
         is_miss = self._claim and self.request.get("policy", "normal") in ("normal", "read-only")
         if is_miss and (found := await self._look_up_former()) is not None:
             return found

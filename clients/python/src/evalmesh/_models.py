@@ -9,17 +9,15 @@ import contextlib
 import functools
 import hashlib
 import importlib
-import importlib.util
 import json
 import os
 import re
-import sys
 import threading
 import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from . import _http, _node, _runs
+from . import _http, _node, _runs, _wrapping
 from ._errors import Error
 from ._values import to_json
 
@@ -27,7 +25,8 @@ from ._values import to_json
 redirect: Callable[[str], str] | None = None
 
 _PROXY = re.compile(r"http://[^/]+/proxy/\w+\.[\w-]+/")
-_MAY_BE_SECRET = re.compile("KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTHORIZATION", re.IGNORECASE)
+_MAY_BE_SECRET = re.compile("KEY|TOKEN|SECRET|PASS|_PWD|CREDENTIAL|AUTHORIZATION", re.IGNORECASE)
+_URL_WITH_USER = re.compile("://[^/]*@")
 _CALL, _REFRESH = "x-evalmesh-call", "x-evalmesh-refresh"
 _AZURE_ORIGIN = "openai.azure_auth_origin"
 _NEVER_CACHED = ("volatile", "effectful")
@@ -39,10 +38,11 @@ _told: dict[str, str] = {}
 
 
 def secrets(values: Mapping[str, Any]) -> dict[str, str]:
-    """The texts whose names may be those of secrets. The node decides, and keeps them off tapes."""
-    named = ((name, values.get(name)) for name in filter(_MAY_BE_SECRET.search, values))
+    """The texts that may have secrets. The node decides, and keeps them off tapes."""
+    named = ((name, values.get(name)) for name in list(values))
     decoded = ((k, v.decode(errors="replace") if isinstance(v, bytes) else v) for k, v in named)
-    found = ((name, value) for name, value in decoded if isinstance(value, str))
+    texts = ((name, value) for name, value in decoded if isinstance(value, str))
+    found = ((k, v) for k, v in texts if _MAY_BE_SECRET.search(k) or _URL_WITH_USER.search(v))
     # Bytes that are not UTF-8 cannot be sent.
     return {name: value for name, value in found if not re.search("[\ud800-\udfff]", name + value)}
 
@@ -61,8 +61,7 @@ def announce(exchange: Any) -> None:
     """Lets the proxy know the model calls of a tool that is about to run."""
     if not redirect and not _has_proxy():
         return
-    request = _cached(exchange).request
-    if request.get("sample") or request.get("policy") == "write-only":
+    if _cached(exchange).request.get("sample") or _is_refresh(_cached(exchange)):
         with _lock:
             _renewing.add(exchange)
     install()
@@ -91,6 +90,10 @@ def _cached(exchange: Any) -> Any:
     return exchange
 
 
+def _is_refresh(exchange: Any) -> bool:
+    return bool(exchange.renews or exchange.request.get("policy") == "write-only")
+
+
 def _headers_of(exchange: Any) -> dict[str, str]:
     exchange = _cached(exchange)
     request, headers = exchange.request, {}
@@ -99,7 +102,7 @@ def _headers_of(exchange: Any) -> dict[str, str]:
         # Without the tool's code, so that an edit keeps the answers to unchanged prompts.
         call = to_json([exchange.tool.name, request["arguments"], sample])
         headers[_CALL] = hashlib.sha256(call.encode(errors="replace")).hexdigest()[:16]
-    if request.get("policy") == "write-only":
+    if _is_refresh(exchange):
         headers[_REFRESH] = "1"
     return headers
 
@@ -128,29 +131,24 @@ def _prepare(url: str, headers: Any) -> str:
 
 
 def install() -> None:
-    """Wraps the libraries. One that is slow to import is wrapped only if it is in use."""
-    for name in ("httpx", "httpx2"):
-        if name in sys.modules or importlib.util.find_spec(name):
-            httpx = importlib.import_module(name)
-            _wrap(httpx.Client, "send", _for_httpx)
-            _wrap(httpx.AsyncClient, "send", _for_async_httpx)
-            for client in (httpx.Client, httpx.AsyncClient):
-                if hasattr(client, "_transport_for_url"):
-                    _wrap(client, "_transport_for_url", _for_httpx_transport)
-    _wrap(importlib.import_module("urllib.request").OpenerDirector, "open", _for_urllib)
-    if requests := sys.modules.get("requests"):
-        _wrap(requests.Session, "send", _for_requests)
-    if aiohttp := sys.modules.get("aiohttp"):
-        _wrap(aiohttp.ClientSession, "_request", _for_aiohttp)
-
-
-def _wrap(owner: type, name: str, wrap: Callable[[Any], Any]) -> None:
+    """Wraps the libraries, also those that are imported later."""
     with _lock:
-        method = getattr(owner, name)
-        if not hasattr(method, "is_from_evalmesh"):
-            wrapper: Any = functools.wraps(method)(wrap(method))
-            wrapper.is_from_evalmesh = True
-            setattr(owner, name, wrapper)
+        _installed().renew()
+
+
+@functools.cache
+def _installed() -> _wrapping.Wrapping:
+    methods: _wrapping.Methods = {
+        ("urllib.request", "OpenerDirector"): {"open": _for_urllib},
+        ("requests", "Session"): {"send": _for_requests},
+        ("aiohttp", "ClientSession"): {"_request": _for_aiohttp},
+    }
+    for name in ("httpx", "httpx2"):
+        for client, send in (("Client", _for_httpx), ("AsyncClient", _for_async_httpx)):
+            methods[name, client] = {"send": send, "_transport_for_url": _for_httpx_transport}
+    wrapping = _wrapping.Wrapping(methods)
+    wrapping.install()
+    return wrapping
 
 
 def _prepare_httpx(request: Any) -> None:
@@ -166,72 +164,53 @@ def _origin(url: Any) -> tuple[str, str, int | None]:
     return url.scheme, url.host, url.port or {"http": 80, "https": 443}.get(url.scheme)
 
 
-def _for_httpx(send: Any) -> Any:
-    def wrapper(self: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
-        _prepare_httpx(request)
-        return send(self, request, *args, **kwargs)
-
-    return wrapper
+def _for_httpx(send: Any, self: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+    _prepare_httpx(request)
+    return send(self, request, *args, **kwargs)
 
 
-def _for_async_httpx(send: Any) -> Any:
-    async def wrapper(self: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
-        _prepare_httpx(request)
-        return await send(self, request, *args, **kwargs)
-
-    return wrapper
+async def _for_async_httpx(send: Any, self: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+    _prepare_httpx(request)
+    return await send(self, request, *args, **kwargs)
 
 
-def _for_httpx_transport(choose: Any) -> Any:
+def _for_httpx_transport(choose: Any, self: Any, url: Any) -> Any:
     """A client has read the variables of HTTP proxies when it was made."""
-
-    def wrapper(self: Any, url: Any) -> Any:
-        return self._transport if _is_of_this_machine(url) else choose(self, url)
-
-    return wrapper
+    return self._transport if _is_of_this_machine(url) else choose(self, url)
 
 
-def _for_urllib(send: Any) -> Any:
-    def wrapper(self: Any, fullurl: Any, *args: Any, **kwargs: Any) -> Any:
-        import copy
-        from urllib.request import Request
+def _for_urllib(send: Any, self: Any, fullurl: Any, *args: Any, **kwargs: Any) -> Any:
+    import copy
+    from urllib.request import Request
 
-        request = Request(fullurl) if isinstance(fullurl, str) else fullurl
-        headers = dict(request.headers)
-        url = _prepare(request.full_url, headers)
-        if (url, headers) != (request.full_url, request.headers):
-            # The caller may send its request again, from another tool or test.
-            request = copy.copy(request)
-            request.full_url, request.headers = url, headers
-            request.unredirected_hdrs = dict(request.unredirected_hdrs)
-            request.unredirected_hdrs.pop("Host", None)
-            fullurl = request
-        return send(self, fullurl, *args, **kwargs)
-
-    return wrapper
+    request = Request(fullurl) if isinstance(fullurl, str) else fullurl
+    headers = dict(request.headers)
+    url = _prepare(request.full_url, headers)
+    if (url, headers) != (request.full_url, request.headers):
+        # The caller may send its request again, from another tool or test.
+        request = copy.copy(request)
+        request.full_url, request.headers = url, headers
+        request.unredirected_hdrs = dict(request.unredirected_hdrs)
+        request.unredirected_hdrs.pop("Host", None)
+        fullurl = request
+    return send(self, fullurl, *args, **kwargs)
 
 
-def _for_requests(send: Any) -> Any:
-    def wrapper(self: Any, request: Any, **kwargs: Any) -> Any:
-        request.url = _prepare(request.url, request.headers)
-        if _is_of_this_machine(request.url):
-            kwargs["proxies"] = {}
-        return send(self, request, **kwargs)
-
-    return wrapper
+def _for_requests(send: Any, self: Any, request: Any, **kwargs: Any) -> Any:
+    request.url = _prepare(request.url, request.headers)
+    if _is_of_this_machine(request.url):
+        kwargs["proxies"] = {}
+    return send(self, request, **kwargs)
 
 
-def _for_aiohttp(send: Any) -> Any:
-    async def wrapper(self: Any, method: str, str_or_url: Any, **kwargs: Any) -> Any:
-        headers = importlib.import_module("multidict").CIMultiDict(kwargs.get("headers") or ())
-        absolute = str(self._build_url(str_or_url))
-        if _PROXY.match(url := _prepare(absolute, headers)):
-            kwargs["headers"] = headers
-        if _is_of_this_machine(url):
-            kwargs["proxy"] = None
-        return await send(self, method, str_or_url if url == absolute else url, **kwargs)
-
-    return wrapper
+async def _for_aiohttp(send: Any, self: Any, method: str, str_or_url: Any, **kwargs: Any) -> Any:
+    headers = importlib.import_module("multidict").CIMultiDict(kwargs.get("headers") or ())
+    absolute = str(self._build_url(str_or_url))
+    if _PROXY.match(url := _prepare(absolute, headers)):
+        kwargs["headers"] = headers
+    if _is_of_this_machine(url):
+        kwargs["proxy"] = None
+    return await send(self, method, str_or_url if url == absolute else url, **kwargs)
 
 
 def _after_fork() -> None:

@@ -1,7 +1,11 @@
 """Which project a tool belongs to, and which code is the project's and not a library's."""
 
+import base64
+import contextlib
 import functools
+import hashlib
 import os
+import pathlib
 import re
 import subprocess
 import sys
@@ -24,7 +28,7 @@ class Home:
         # A notebook has no file, and Jupyter names it in a variable.
         file = names.get("__file__") or os.path.basename(os.environ.get("JPY_SESSION_NAME", "-"))
         self._file = os.path.realpath(file)
-        self.root = None if _is_installed(self._file) else _above(self._file, _MARKS)
+        self.root = None if is_installed(self._file) else _above(self._file, _MARKS)
         self._name: str | None = None
 
     def __getstate__(self) -> dict[str, Any]:
@@ -39,7 +43,7 @@ class Home:
             file = _relative(self._file, self.root) if self._is_script and self.root else ""
             return os.path.dirname(file) or "."
         if self._name is None:
-            self._name = "" if _is_installed(self._file) else _name_of(self._file, self.root)
+            self._name = "" if is_installed(self._file) else _name_of(self._file, self.root)
         return self._name
 
     def has(self, module: Mapping[str, Any]) -> bool:
@@ -53,7 +57,7 @@ class Home:
         package = module.partition(".")[0]
         if package in (self._package, *_MAIN):
             return True
-        return package != __package__ and file is not None and not _is_installed(file)
+        return package != __package__ and file is not None and not is_installed(file)
 
     def has_class(self, kind: type) -> bool:
         module = sys.modules.get(kind.__module__)
@@ -73,12 +77,32 @@ class Home:
 
 
 @functools.cache
-def _is_installed(file: str) -> bool:
+def is_installed(file: str) -> bool:
     path = os.path.realpath(file)
     standard = os.path.join(os.path.realpath(sysconfig.get_path("stdlib")), "")
-    return path.startswith(standard) or bool(
-        {"site-packages", "dist-packages"} & {*path.split(os.sep)}
-    )
+    steps = path.split(os.sep)
+    if path.startswith(standard) or {"site-packages", "dist-packages"} & {*steps}:
+        return True
+    places = ((os.sep.join(steps[:at]), "/".join(steps[at:])) for at in range(2, len(steps)))
+    for directory, inside in places:
+        if listed := _installed_in(directory).get(inside):
+            # A file that was edited there is the project's.
+            with contextlib.suppress(OSError):
+                digest = hashlib.sha256(pathlib.Path(path).read_bytes()).digest()
+                return listed == "sha256=" + base64.urlsafe_b64encode(digest).decode().rstrip("=")
+    return False
+
+
+@functools.cache
+def _installed_in(directory: str) -> dict[str, str]:
+    """The files that `pip install --target` has put there from an index, with their hashes."""
+    files: dict[str, str] = {}
+    if directory in map(os.path.realpath, sys.path):
+        for record in pathlib.Path(directory).glob("*.dist-info/RECORD"):
+            if not record.with_name("direct_url.json").exists():
+                with contextlib.suppress(OSError, ValueError):
+                    files.update(re.findall("(.*),(.*),.*", record.read_text("utf-8")))
+    return files
 
 
 def _above(file: str, marks: tuple[str, ...]) -> str | None:

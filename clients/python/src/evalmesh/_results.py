@@ -84,7 +84,8 @@ def _pack(value: Any) -> Any:
     if kind is Buffer:
         return {"@buffer": value.data}
     if codec := _codecs.of(kind):
-        return {"@object": [codec.name, _pack(codec.encode(value))]}
+        form = [_codecs.forms[codec.name]] if kind in _codecs.registered else []
+        return {"@object": [codec.name, _pack(codec.encode(value)), *form]}
     if dataclasses.is_dataclass(kind) or is_model(kind):
         return {"@record": [kind.__qualname__, _pack(content(value)), _pack(_state(value))]}
     return _pack(content(value))
@@ -124,7 +125,7 @@ def _unpack(data: Any) -> Any:
         raw = inner["$bytes"] if type(inner) is dict else inner
         return Buffer(base64.b64decode(raw) if isinstance(raw, str) else raw)
     if tag == "@object":
-        return _codecs.named(inner[0]).decode(_unpack(inner[1]))
+        return _codecs.named(inner[0], *inner[2:]).decode(_unpack(inner[1]))
     if tag == "@record":
         return Record(*_unpack(inner))
     if tag.startswith(("@", "$")):

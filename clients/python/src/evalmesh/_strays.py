@@ -20,7 +20,8 @@ from ._bindings import TOOL
 from ._definition import Definition
 from ._identity import Identity
 from ._project import Home
-from ._walk import Walk, Way
+from ._walk import Walk
+from ._way import Way
 
 _MAX_SITES = 1000
 _COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>")

@@ -57,6 +57,13 @@ class Sessions:
         response = _http.finish(_http.post(address, path, json.dumps(body), True))
         return _http.finish(response.json())
 
+    def redirect(self, url: str, tape: "Tape | None") -> str:
+        """Leads a request to a tape, or else to its own server."""
+        base = re.match(r"http://[^/]+/proxy/[^/]+/(openai/v1|\w+)", url)
+        if base and (server := self.servers.get(base[0])):
+            return (tape.base_url(server) if tape else server.url) + url[base.end() :]
+        return tape.redirect(url) if tape else url
+
 
 class Tape:
     """One run of a tape, in which equal requests are numbered from 0."""
@@ -74,7 +81,7 @@ class Tape:
         self.fixture = fixture
         self._sessions, self._path, self._chosen = sessions, path, upstreams
         self._options = {"tape": str(path), "policy": policy, "dirs": list(map(str, dirs))}
-        self._for_tools = {
+        self.for_tools = {
             "EVALMESH_API_URL": sessions.url,
             "EVALMESH_API_TOKEN": sessions.token,
             "EVALMESH_TAPE": str(path),
@@ -92,6 +99,19 @@ class Tape:
         self._replaced: dict[tuple[str, str | None], str | None] = {}
         self._exported: set[str] = set()
         self._keys: list[str] = []
+        # The option that loads the proxy's script into Node, and its routes.
+        self._preload: dict[str, Any] | None = None
+
+    def __getstate__(self) -> dict[str, Any]:
+        # What it has replaced may be an API key.
+        return {**vars(self), "_lock": None, "_replaced": {}}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, _lock=threading.RLock())
+
+    @property
+    def is_replay(self) -> bool:
+        return self._options["policy"] == "replay"
 
     @property
     def run(self) -> str:
@@ -109,7 +129,7 @@ class Tape:
             if own == self._urls and self._variables:
                 return
             session = self._session(self._chosen, own)
-            self._urls, self._variables = own, {}
+            self._urls, self._variables, self._preload = own, {}, session.get("preload")
             for name, upstream in session["upstreams"].items():
                 server = Server(upstream["provider"], upstream["url"])
                 slash = "/" if session["env"][name].endswith("/") else ""
@@ -133,7 +153,7 @@ class Tape:
     def _session(self, upstreams: dict[str, str], urls: dict[str, str], **options: str) -> Any:
         keys = {name: self._own(name) for name in os.environ if name.endswith("_API_KEY")}
         env = urls | {name: key for name, key in keys.items() if key and key.isprintable()}
-        body = self._options | options | {"upstreams": upstreams, "env": env}
+        body = self._options | options | {"upstreams": upstreams, "env": env, "preload": True}
         session = self._sessions.post("/proxy/sessions", body)
         if not options:
             self._sessions.notes.update(session["notes"])
@@ -147,7 +167,7 @@ class Tape:
     def _placeholders(self, session: Any) -> list[str]:
         """The API keys that get a placeholder, if they are not set."""
         keys: list[str] = session["missing_keys"]
-        if self._options["policy"] != "replay":
+        if not self.is_replay:
             # Programs choose their provider by the keys that are set. A placeholder is of use only
             # for a server of one's own, and for what is recorded already.
             taped = self._path.read_text(errors="replace") if self._path.exists() else ""
@@ -193,7 +213,7 @@ class Tape:
         only its child processes get the base URLs."""
         self.update()
         keys = {name: PLACEHOLDER_KEY for name in self._keys if not os.environ.get(name)}
-        shown = self._for_tools | keys | _no_proxy() | ({} if self.fixture else self._variables)
+        shown = self.for_tools | keys | _no_proxy() | ({} if self.fixture else self._variables)
         self._replaced |= {(name, value): os.environ.get(name) for name, value in shown.items()}
         os.environ.update(shown)
         self.export()
@@ -215,13 +235,32 @@ class Tape:
         # A variable that is no URL fails the next request, rather than its assignment.
         with contextlib.suppress(Error):
             self.update()
-        for name, url in self._variables.items():
-            os.putenv(name, url)
+        for_node = self._for_node(os.environ.get("NODE_OPTIONS", ""))
+        for name, value in (self._variables | for_node).items():
+            os.putenv(name, value)
             self._exported.add(name)
 
     def for_child(self, env: dict[str, str]) -> dict[str, str]:
         """The environment of a child process, with this tape in place of the program's servers."""
-        return env | {k: v for k, v in self._variables.items() if env.get(k) == self._urls.get(k)}
+        urls = {k: v for k, v in self._variables.items() if env.get(k) == self._urls.get(k)}
+        # A child that is given a node of its own uses that.
+        for_tools = {} if env.keys() & {"EVALMESH_DATA", "EVALMESH_API_URL"} else self.for_tools
+        return for_tools | env | urls | self._for_node(env.get("NODE_OPTIONS", ""))
+
+    def _for_node(self, options: str) -> dict[str, str]:
+        if not self._preload:
+            return {}
+        routes = []
+        for route in self._preload["routes"]:
+            server = Server(route["provider"], route["from"])
+            base = self._bases.setdefault(self._known.get(server, server), route["to"])
+            self._sessions.servers.setdefault(base, server)
+            routes.append(route | {"to": base})
+        if self._preload["option"] not in options:
+            options = f"{self._preload['option']} {options}".strip()
+        # The child of a fixture may serve tests without a tape too.
+        settings = {"routes": routes, "replay": self.is_replay and not self.fixture}
+        return {"NODE_OPTIONS": options, "EVALMESH_PROXY_ROUTES": json.dumps(settings)}
 
 
 def _no_proxy() -> dict[str, str]:

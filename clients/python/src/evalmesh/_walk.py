@@ -27,7 +27,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from . import _classes, _codecs, _decorators, _held, _kinds, _source
+from . import _classes, _codecs, _decorators, _held, _kinds, _libraries, _source
 from ._arrays import Buffer
 from ._bindings import ABSENT, TOOL, Bindings
 from ._constants import SECRET, Texts
@@ -44,27 +44,11 @@ from ._values import (
     is_text,
     type_arguments,
 )
+from ._way import Way
 
 # In place of the id of a variable's scope, for an attribute that the code assigns.
 _ATTRIBUTE = 0
 _OF_TOOL = ("options", "sample", "forget", "answer")
-
-
-@dataclasses.dataclass(frozen=True)
-class Way:
-    """How a value was reached."""
-
-    name: str
-    """What warnings call it."""
-    by_content: bool = False
-    """Whether mutable values count too."""
-    is_quiet: bool = False
-    """Whether what cannot be followed needs no warning. It ends at a function or class."""
-    is_signature: bool = False
-    """Whether it annotates a function."""
-
-    def to(self, name: str, by_content: bool = False) -> "Way":
-        return Way(name, by_content, self.is_quiet)
 
 
 class Walk:
@@ -81,6 +65,8 @@ class Walk:
         self.runs_programs = False
         self.local: dict[str, Any] = {}
         """What counts only without a tape, by name."""
+        self.state: list[Any] = []
+        """The values of the globals that the code assigns. Their code is local too."""
         self.unknown: dict[str, None] = {}
         """The names of the local values that no digest stands for, such as mocks."""
         self.has_decimals = self.has_draws = False
@@ -102,7 +88,7 @@ class Walk:
         self.mentioned: set[str] = set()
         self._optional: set[str] = set()
         self._last: deque[Callable[[], str]] = deque()
-        self._is_quiet = False
+        self.is_quiet = False
         # Those of `_last` that lead to code of which nobody else warns.
         self._unwarned: set[Callable[[], str]] = set()
         self._warns_of_code = False
@@ -119,12 +105,12 @@ class Walk:
         self._tool, roots = tool, list(roots)
         while True:
             known = set(self._assigned)
-            self._is_quiet, self._keyed = False, [tool] if has_key else []
+            self.is_quiet, self._keyed = False, [tool] if has_key else []
             self._warns_of_code = True
             texts = [self.value(*root) for root in roots]
             while self._pending or self._last:
                 if not self._pending:
-                    self._is_quiet, self._warns_of_code = True, self._last[0] in self._unwarned
+                    self.is_quiet, self._warns_of_code = True, self._last[0] in self._unwarned
                 texts.append((self._pending or self._last).popleft()())
             self.followed = [it for _, it in self._numbers.values()]
             self._numbers.clear()
@@ -141,7 +127,7 @@ class Walk:
         try:
             return self._value(value, way)
         except RecursionError:
-            return self._unfollowed(way)
+            return self.leave_out(way)
 
     def values(self, values: Mapping[Any, Any], way: Way) -> str:
         """Attributes or keyword arguments."""
@@ -156,24 +142,27 @@ class Walk:
             self._read |= places
             if places & self._assigned:
                 self.follow_code_in(value)
-                self._unfollowed(way.to(f"{way.name}.{name}"))
+                self.leave_out(way.to(f"{way.name}.{name}"))
                 return ""
         return self.values({name: value}, way)
 
     def named(self, value: Any, way: Way) -> str:
         name = way.name.rpartition(".")[2]
+        if self._tool and value is self._tool and name == value.__name__:
+            # The code calls the function itself, so its defaults are no arguments of the tool.
+            return self._value(value, way) + self._defaults(value)
         if self.texts.is_secret(name, value):
             if value == "":
                 # It may be no secret, as with `PAD_TOKEN`, and then differs from `None`.
                 self.local[way.name] = value
             return SECRET
         if not way.by_content and self.texts.may_be_secret(name, value):
-            self._unfollowed(way)
+            self.leave_out(way)
             return SECRET
         return self._value(value, way)
 
-    def _unfollowed(self, way: Way) -> str:
-        if not way.is_quiet and not self._is_quiet:
+    def leave_out(self, way: Way) -> str:
+        if not way.is_quiet and not self.is_quiet:
             self.unfollowed[way.name] = None
         return "?"
 
@@ -214,7 +203,11 @@ class Walk:
         """For a value that is left out. It adds nothing if its code is reached in another way."""
 
         def follow() -> str:
-            for code in _held.code_in(value, self.home):
+            search = _held.Search(value, self.home)
+            is_log = issubclass(type(value), list | deque) and "append" in self.mentioned
+            if search.is_worth_repeating() and not is_log:
+                self.bindings.check(search.finds_the_same)
+            for code in search.found:
                 self.value(code, Way(""))
             return ""
 
@@ -255,7 +248,7 @@ class Walk:
             try:
                 return _classes.annotation(self, value, way)
             except NameError:  # a lazy alias or bound with a name that only type checkers have
-                return self._unfollowed(way)
+                return self.leave_out(way)
         return self._callable(value, way) or self._instance(value, way)
 
     def _later(self, value: Any, describe: Callable[[], str], is_last: bool = False) -> str:
@@ -382,6 +375,10 @@ class Walk:
                 added = vars(function).keys() - {*getattr(tool.function, "__dict__", ()), *_OF_TOOL}
                 label += self._attributes_of(function, added, way)
             if inner is None:
+                if self.has_code:
+                    # Its version does not stand for the methods that a caller uses on its result.
+                    result = Way(way.name, by_content=True, is_quiet=True, is_signature=True)
+                    self._follow_last(lambda: self.value(tool.identity.result_hint(), result))
                 return str(label)
 
             def describe() -> str:
@@ -425,33 +422,39 @@ class Walk:
         self._assigned |= {(_ATTRIBUTE, name) for name in uses.assigned_attributes}
         self.mentioned |= uses.names
         if "__subclasses__" in uses.names:
-            self._unfollowed(way.to("__subclasses__"))
+            self.leave_out(way.to("__subclasses__"))
         has_key = self._has_key(function)
         texts = [_source.text(code, names)]
         chains = uses.globals | _kinds.in_expressions(uses, names)
-        was_quiet, self._is_quiet = self._is_quiet, not self._warns_of_code
+        was_quiet, self.is_quiet = self.is_quiet, not self._warns_of_code
         texts += [self._global(names, chain, way) for chain in sorted(chains)]
-        self._is_quiet = was_quiet
+        self.is_quiet = was_quiet
         texts += [self._captured(cells[it[0]], it, has_key) for it in sorted(uses.captured)]
+        if "__wrapped__" in vars(function):
+            held = [self.bindings.attribute(it, "cell_contents") for it in cells.values()]
+            texts += [_decorators.arguments(self, it, way) for it in held]
         texts += [self._import(names, *it, way) for it in sorted(uses.imports)]
         for chain in sorted(uses.imported):
-            self._warn_of_dynamic(".".join(chain))
+            _libraries.note_import(self, chain)
         if self.has_code:
             self._follow_last(lambda: self._heading(function, way))
             self._last.append(lambda: self._in_hints(uses.hints, names))
         self._scopes[id(names)] = names
         own = way.to(function.__name__)
         if function is not self._tool:
-            parameters = code.co_varnames[: code.co_argcount]
-            defaults = self.bindings.attribute(function, "__defaults__") or ()
-            given = dict(zip(reversed(parameters), reversed(defaults), strict=False))
-            texts.append(self.values(given | (function.__kwdefaults__ or {}), own))
+            texts.append(self._defaults(function))
         if TOOL not in vars(function):
             texts.append(self._attributes_of(function, vars(function), own))
         else:
             texts.append(self._mentioned_attributes(vars(function), own))
         # Compilers differ in how often they repeat a use.
         return str(list(dict.fromkeys(filter(None, texts))))
+
+    def _defaults(self, function: types.FunctionType) -> str:
+        parameters = function.__code__.co_varnames[: function.__code__.co_argcount]
+        defaults = self.bindings.attribute(function, "__defaults__") or ()
+        given = dict(zip(reversed(parameters), reversed(defaults), strict=False))
+        return self.values(given | (function.__kwdefaults__ or {}), Way(function.__name__))
 
     def _heading(self, function: types.FunctionType, way: Way) -> str:
         # Most annotations never run.
@@ -470,14 +473,17 @@ class Walk:
         self._scopes[id(names)] = names
         self._read.add((id(names), name))
         if (id(names), name) in self._assigned:
-            return self._unfollowed(way)
+            self.state.append(names.get(name))
+            return self.leave_out(way)
         value = self.bindings.item(names, name)
         if value is ABSENT and (
             name in _kinds.DYNAMIC or "__getattr__" in names and name not in vars(builtins)
         ):
-            self._unfollowed(way)
+            self.leave_out(way)
         if value is ABSENT and name in vars(builtins):
-            self._note_replacement(name, self.bindings.item(vars(builtins), name))
+            built_in = self.bindings.item(vars(builtins), name)
+            _libraries.note_replacement(self, name, built_in)
+            value = built_in if _kinds.is_added_to_builtins(name, built_in) else value
         # Built-in names are left out, since compilers add and remove uses of them.
         if value is ABSENT or name == "__name__":
             return ""
@@ -487,58 +493,24 @@ class Walk:
     def _attributes(self, value: Any, chain: tuple[str, ...], way: Way) -> str:
         if not chain or not issubclass(type(value), types.ModuleType):
             if any(value is it for it in (os.environ, os.getenv)):
-                return self._unfollowed(way)
+                return self.leave_out(way)
             if _kinds.is_dynamic(value):
-                self._unfollowed(way)
+                self.leave_out(way)
             try:
                 return self.named(value, way)
             except RecursionError:
-                return self._unfollowed(way)
+                return self.leave_out(way)
         if self.home.has(vars(value)):
             return self._global(vars(value), chain, way)
-        self._warn_of_dynamic(".".join((value.__name__, *chain)))
-        setting = self._in_library(value, chain, way) if self.has_code else None
+        _libraries.warn_of_dynamic(self, ".".join((value.__name__, *chain)))
+        setting = _libraries.setting(self, value, chain, way) if self.has_code else None
         return setting or f"module {value.__name__}"
-
-    def _in_library(self, module: Any, chain: tuple[str, ...], way: Way) -> str | None:
-        """What a program may have assigned, as with `openai.base_url`."""
-        names, name = vars(module), f"{module.__name__}.{chain[0]}"
-        self.has_decimals |= module is decimal
-        if chain[0] not in names and len(chain) > 1:
-            # The key must not depend on whether a lazy submodule was used before.
-            with contextlib.suppress(Exception):
-                getattr(module, chain[0])
-        value = names.get(chain[0], ABSENT)
-        if issubclass(type(value), types.ModuleType) and len(chain) > 1:
-            return self._in_library(value, chain[1:], way)
-        if callable(value):
-            self.runs_programs |= _kinds.runs_programs(value)
-            # Another tool warns itself, unless it is observed.
-            self.has_draws |= _kinds.is_draw(value) and not self._is_quiet
-            self._note_replacement(name, self.bindings.item(names, chain[0]))
-        is_standard = name.partition(".")[0] in sys.stdlib_module_names
-        is_setting = value is None or type(value) in (bool, *BUILT_IN)
-        if is_standard or chain[0].startswith("_") or not is_setting:
-            return None
-        return self.named(self.bindings.item(names, chain[0]), way.to(name))
-
-    def _note_replacement(self, name: str, value: Any) -> None:
-        """The answer of a test's stand-in for a library's function must not reach the program."""
-        if _kinds.is_mock(value):
-            self.unknown[f"a mock of {name}"] = None
-        elif _held.is_stand_in(value, self.home):
-            self.local[name] = value
-
-    def _warn_of_dynamic(self, path: str) -> None:
-        for name in _kinds.DYNAMIC_IN_MODULES:
-            if f"{path}.".startswith(f"{name}."):
-                self._unfollowed(Way(name))
 
     def _captured(self, cell: types.CellType, chain: tuple[str, ...], has_key: bool) -> str:
         name = chain[0]
         self._read.add((id(cell), name))
         if (id(cell), name) in self._assigned:
-            return "" if has_key else self._unfollowed(Way(name))
+            return "" if has_key else self.leave_out(Way(name))
         value = self.bindings.attribute(cell, "cell_contents")
         is_code = inspect.isroutine(value) or inspect.isclass(value) or inspect.ismodule(value)
         if has_key and not is_code:
@@ -556,7 +528,7 @@ class Walk:
                 return ""
             imported = importlib.__import__(module, fromlist=taken or ("__name__",))
         except Exception:  # noqa: BLE001 (the function may never get there)
-            return self._unfollowed(way.to(module))
+            return self.leave_out(way.to(module))
         if taken:
             return str([self._global(vars(imported), (name,), way) for name in taken])
         steps = module.split(".")
@@ -577,7 +549,7 @@ class Walk:
         kind = type(value)
         if _held.is_machinery(kind):
             if _held.is_variable(kind) and not way.by_content:
-                self._unfollowed(way)
+                self.leave_out(way)
             start = _held.initializer(value)
             return self._value(start, way) if start else "harmless"
         if kind is re.Pattern:
@@ -608,6 +580,6 @@ class Walk:
             return f"{name}?"
         self.follow_code_in(value)
         wrapped = inspect.getattr_static(value, "__wrapped__", None)
-        return (
-            name + (self._value(wrapped, way) if callable(wrapped) else "") + self._unfollowed(way)
-        )
+        if callable(wrapped):
+            name += _decorators.arguments(self, value, way)
+        return name + (self._value(wrapped, way) if callable(wrapped) else "") + self.leave_out(way)

@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import inspect
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -14,11 +15,18 @@ class Wrapping:
     """A finder for `sys.meta_path`, which leaves the finding to those after it."""
 
     def __init__(self, methods: Methods) -> None:
-        self._missing = dict(methods)
+        self._methods, self._missing = methods, dict(methods)
+        # A wrapper has this attribute, and so has a mock.
+        self._mark = f"evalmesh_{id(self)}"
         self._modules = {module for module, _ in methods}
 
     def install(self) -> None:
         sys.meta_path.insert(0, self)
+        self._wrap_loaded()
+
+    def renew(self) -> None:
+        """The end of a test's `patch` may have put a method back that was not wrapped."""
+        self._missing = dict(self._methods)
         self._wrap_loaded()
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
@@ -46,7 +54,9 @@ class Wrapping:
                 for method, around in self._missing.pop((module, name), {}).items():
                     # gevent and eventlet put other classes in place, which may be immutable.
                     with contextlib.suppress(TypeError, AttributeError):
-                        setattr(kind, method, wrap(getattr(kind, method), around))
+                        if not hasattr(original := getattr(kind, method), self._mark):
+                            setattr(kind, method, wrapper := wrap(original, around))
+                            setattr(wrapper, self._mark, True)
 
 
 def wrap(method: Any, around: Any) -> Any:
@@ -58,4 +68,9 @@ def wrap(method: Any, around: Any) -> Any:
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         return around(method, *args, **kwargs)
 
-    return wrapper
+    @functools.wraps(method)
+    async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
+        return await around(method, *args, **kwargs)
+
+    # `mock.patch` chooses its kind of mock by this.
+    return async_wrapper if inspect.iscoroutinefunction(around) else wrapper

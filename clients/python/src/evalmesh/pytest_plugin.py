@@ -141,7 +141,7 @@ def pytest_fixture_setup(
         home = Path(inspect.getfile(inspect.unwrap(fixturedef.func)))
         if "site-packages" in home.parts or not home.is_relative_to(request.config.rootpath):
             home = request.config.rootpath / "conftest.py"
-    path = home.parent / "tapes" / home.stem / f"fixture-{fixturedef.argname}.jsonl"
+    path = home.parent / "tapes" / home.stem / _safe(_instance_name(fixturedef, request))
     tape, teardown = _open(test, path, fixturedef.argname), contextlib.ExitStack()
     door = request.config.stash[_DOOR]
     door.fixtures.append(tape)
@@ -153,6 +153,20 @@ def pytest_fixture_setup(
             return (yield)
     finally:
         request.addfinalizer(lambda: teardown.enter_context(door.using(tape)))
+
+
+def _instance_name(fixture: "pytest.FixtureDef[Any]", request: pytest.FixtureRequest) -> str:
+    """A fixture is set up anew for each class, and for each parameter that it depends on."""
+    test, needed = request._pyfuncitem, [fixture.argname]
+    for name in needed:
+        for definition in test._fixtureinfo.name2fixturedefs.get(name, ()):
+            needed += [it for it in definition.argnames if it not in needed]
+    name = ".".join([*_classes_around(request.node), fixture.argname])
+    given = test.callspec.params if hasattr(test, "callspec") else {}
+    for it in sorted(given.keys() & needed):
+        is_plain = isinstance(given[it], str | int | float) and not os.path.isabs(str(given[it]))
+        name += f"[{given[it] if is_plain else test.callspec.indices[it]}]"
+    return f"fixture-{name}"
 
 
 def _taped_user(name: str, request: pytest.FixtureRequest) -> pytest.Item | None:
@@ -281,10 +295,15 @@ def _summary(summaries: list[dict[str, Any]]) -> str:
     return line if requests else f"{line}; no request for a model came"
 
 
+def _classes_around(node: Any) -> list[str]:
+    return [it.name for it in node.listchain() if isinstance(it, pytest.Class)]
+
+
 def _file_name(test: Any) -> str:
-    name = ".".join(
-        [*(it.name for it in test.listchain() if isinstance(it, pytest.Class)), test.name]
-    )
+    return _safe(".".join([*_classes_around(test), test.name]))
+
+
+def _safe(name: str) -> str:
     safe = re.sub(r"[^A-Za-z0-9_.\[\]=+,-]", "_", name)[:_MAX_NAME]
     if safe != name:
         safe += "-" + hashlib.sha256(name.encode()).hexdigest()[:8]
