@@ -146,10 +146,17 @@ impl Redaction {
         let is_scheme = name == "Bearer";
         let quotes = [' ', '"', '\'', '\\'];
         let value = rest.trim_start_matches(quotes);
+        // As in `environ["PASSWORD"] = ..` and `**Password**: ..`.
+        let closed = value.trim_start_matches([']', '*', ' ']);
+        let value = if closed.starts_with([':', '=']) { closed } else { value };
         let before = text[..word.start].trim_end_matches(quotes);
         let begins_pair = rest.starts_with(['"', '\'', '\\'])
             && (before.ends_with(['[', '(']) || (before.ends_with(',') && is_surely_header(name)));
-        let value = match value.strip_prefix([':', '=']).or_else(|| value.strip_prefix("is ")) {
+        let value = match value
+            .strip_prefix([':', '='])
+            .or_else(|| value.strip_prefix("is "))
+            .or_else(|| value.strip_prefix("is: "))
+        {
             Some(value) => value,
             None if is_scheme || name.starts_with('-') => value.strip_prefix(',').unwrap_or(value),
             None if begins_pair => value.strip_prefix(',')?,
@@ -163,10 +170,14 @@ impl Redaction {
                 fields[field.end..].trim_start_matches(quotes).strip_prefix(':')?
             }
         };
-        if !is_scheme && !self.is_secret_field(name) {
+        let is_key_in_url = name == "key" && before.ends_with(['?', '&']);
+        if !is_scheme && !is_key_in_url && !self.is_secret_field(name) {
             return None;
         }
         let value = value.trim_start_matches(' ');
+        // As in `password: str = ".."` and `**Password:** ..`.
+        let fillers = ["str = ", "string = ", "** "];
+        let value = fillers.iter().find_map(|it| value.strip_prefix(it)).unwrap_or(value);
         // The values of these headers have spaces in them.
         let within = extent(value, normalized(name).contains("AUTHORIZATION") || is_cookie(name));
         // `max_tokens` is a number, and no secret.
@@ -185,6 +196,9 @@ fn occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
     if text.contains('%') {
         // Encoders differ in what they leave alone.
         forms.extend(["", "/", "!*'()"].map(|kept| percent_encoded(value, kept)));
+    }
+    if value.contains(' ') {
+        forms.push(percent_encoded(value, " ").replace(' ', "+"));
     }
     forms.dedup();
     for form in &forms {
@@ -342,8 +356,12 @@ const SECRET_NAMES: [&str; 11] = [
 ];
 
 /// How the keys of well-known services start, and the parts of a JSON Web Token.
-const SECRET_PREFIXES: [&str; 14] = [
+const SECRET_PREFIXES: [&str; 18] = [
     "sk-",
+    "gsk_",
+    "xai-",
+    "pplx-",
+    "tvly-",
     "sk_live_",
     "sk_test_",
     "ghp_",

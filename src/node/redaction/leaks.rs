@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use serde_json::Value as Json;
 
 use super::{
@@ -36,18 +36,15 @@ impl Redaction {
     /// load keys from files, so the node has not inherited them.
     #[cfg(feature = "cli")]
     pub(crate) fn learn(name: &str, value: &str) {
+        for secret in secrets_in(name, value).iter().filter(|it| is_distinctive(name, it)) {
+            Self::remember(name, secret);
+        }
+    }
+
+    #[cfg(feature = "cli")]
+    fn remember(name: &str, value: &str) {
         const MAX_LEARNED: usize = 256;
         const MAX_OF_ONE_NAME: usize = 64;
-        let in_url = url_credentials(value).find_map(|it| value[it].split_once(':'));
-        let value = match in_url {
-            // `postgres://inventory:inventory@db` has a word of the project.
-            Some((_, password)) if has_digit(password) => password,
-            _ if holds_secret(name, value) => value,
-            _ => return,
-        };
-        if !is_distinctive(name, value) {
-            return;
-        }
         let mut learned = LEARNED.lock().unwrap_or_else(PoisonError::into_inner);
         // The values of one field must not push out all others.
         let mut namesakes = 0;
@@ -89,7 +86,11 @@ impl Redaction {
 
     /// Says which secret is in one of the texts of a result, without showing it.
     pub(crate) fn leak(&self, arguments: &Json, texts: &[&str]) -> Option<String> {
-        let is_shown = |secret: &str| texts.iter().any(|it| !occurrences(it, secret).is_empty());
+        let logins: Vec<_> = texts.iter().flat_map(|text| basic_logins(text)).collect();
+        let is_shown = |secret: &str| {
+            texts.iter().any(|it| !occurrences(it, secret).is_empty())
+                || logins.iter().any(|it| it.contains(secret))
+        };
         let longest = texts.iter().map(|text| text.len()).max().unwrap_or(0);
         for Known { name, value } in self.known(longest) {
             if name.is_empty() && is_shown(&value) {
@@ -191,7 +192,27 @@ impl Redaction {
     }
 }
 
-/// Whether a client's variable has a secret. If its name leaves doubt, the value must look like one.
+/// The secrets in a client's variable, in the forms in which a program uses them.
+#[cfg(feature = "cli")]
+fn secrets_in(name: &str, value: &str) -> Vec<String> {
+    // A connection string or a JSON document has its secrets inside.
+    let json = serde_json::from_str(value).unwrap_or_else(|_| Json::from(value.replace(';', " ")));
+    let mut inside = Vec::new();
+    Redaction::default().find_in("", &json, &mut inside);
+    let decode =
+        |it: &str| percent_encoding::percent_decode_str(it).decode_utf8_lossy().into_owned();
+    let mut found: Vec<_> = inside.iter().flat_map(|it| [decode(it), it.to_string()]).collect();
+    let is_secret = holds_secret(name, value);
+    if is_secret && !json.is_object() {
+        found.extend(value.split(',').map(|it| it.trim().to_owned()));
+    }
+    // `postgres://inventory:inventory@db` has a word of the project.
+    found.retain(|it| has_digit(it));
+    found.extend(is_secret.then(|| value.trim().to_owned()));
+    found
+}
+
+/// Whether the whole value is secret. If its name leaves doubt, it must look like one.
 #[cfg(feature = "cli")]
 fn holds_secret(name: &str, value: &str) -> bool {
     const VARIANTS: [&str; 12] = [
@@ -220,12 +241,24 @@ fn holds_secret(name: &str, value: &str) -> bool {
         return has_digit(value);
     }
     let has_name = Redaction::is_credential(name.trim_end_matches('S'))
-        || (!start.is_empty() && ["PASS", "PWD"].contains(&last))
+        || ((!start.is_empty() || !is_variable) && ["PASS", "PWD"].contains(&last))
         || (VARIANTS.contains(&last) && Redaction::is_credential(start))
         // `TOKEN_ADDRESS` has data, unlike `API_KEY_OF_ADA`.
         || (is_variable && !is_setting(name) && ["API_KEY_", "PASSWORD_"].iter().any(|it| name.contains(it)));
     let is_place = value.starts_with(['/', '.', '~']) || value.contains("://");
     has_name && has_digit(value) && !is_place && !value.contains(' ')
+}
+
+/// The `user:password` of each header for HTTP's basic authentication.
+fn basic_logins(text: &str) -> impl Iterator<Item = String> {
+    text.split("Basic ").skip(1).filter_map(|rest| {
+        let encoded =
+            rest.split(|it: char| !it.is_ascii_alphanumeric() && !"+/".contains(it)).next()?;
+        // Another field may follow at once.
+        let decode = |len: usize| STANDARD_NO_PAD.decode(&encoded[..len]).ok();
+        let bytes = decode(encoded.len()).or_else(|| decode(encoded.len() / 4 * 4))?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    })
 }
 
 fn is_setting(name: &str) -> bool {
@@ -396,6 +429,31 @@ const DEFAULT_PASSWORDS: [&str; 14] = [
 #[cfg(all(test, feature = "cli"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_secret_in_a_longer_value_is_learned() {
+        for (name, value) in [
+            ("DATABASE_URL", "postgres://u:Zebra1%40horse@db/x"),
+            ("ODBC", "Server=db;Password=Zebra1@horse;Uid=a"),
+            ("CREDENTIALS", r#"{"client_secret":"Zebra1@horse"}"#),
+            ("API_KEYS", "other123,Zebra1@horse"),
+            ("AUTHORIZATION", "Bearer Zebra1@horse\n"),
+        ] {
+            assert!(secrets_in(name, value).contains(&"Zebra1@horse".to_owned()), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_password_is_found_in_a_login_and_in_markup() {
+        let rules = Redaction::default();
+        let header = format!("Basic {}", STANDARD.encode("ada:Zebra2horse"));
+        assert!(
+            rules.leak(&serde_json::json!({ "password": "Zebra2horse" }), &[&header]).is_some()
+        );
+        for text in ["password: str = 'Z'", "**Password:** Z", "env['PASSWORD'] = 'Z'", "/?key=Z"] {
+            assert_eq!(rules.redact(text), text.replace('Z', "<secret>"));
+        }
+    }
 
     #[test]
     fn a_doubtful_name_needs_a_value_that_looks_secret() {

@@ -27,7 +27,8 @@ pub(super) fn learn_arguments(arguments: &Any) {
             // Unlike a variable, a field such as `cache_key` has data. In the labels of a form,
             // `password` has a phrase.
             if let Some(text) = value.as_str()
-                && Redaction::default().is_secret_field(name)
+                && (Redaction::default().is_secret_field(name)
+                    || ["pass", "pwd"].contains(&&**name))
                 && text.contains(|it: char| it.is_ascii_digit())
             {
                 Redaction::learn(name, text.trim_start_matches("Bearer "));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::project;
 
-/// Files whose names contain one of these are not loaded by programs.
+/// Files whose names have one of these words are not loaded by programs.
 const TEMPLATES: [&str; 5] = ["dist", "example", "sample", "template", "vault"];
 
 /// The variables in the files of some directories, and above and below them.
@@ -42,10 +42,10 @@ impl Dotenv {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let is_below = || dirs.iter().any(|dir| file.starts_with(dir));
             let has_name = named.contains(file)
-                || name.starts_with(".env.")
+                || [".env.", ".env-", ".env_", ".flaskenv"].iter().any(|it| name.starts_with(it))
                 || name == ".env"
                 || name.rsplit('.').next() == Some("env") && is_below();
-            has_name && !TEMPLATES.iter().any(|it| name.contains(it))
+            has_name && !name.split(['.', '-', '_']).any(|word| TEMPLATES.contains(&word))
         };
         let files = entries.map(|entry| entry.path()).chain(below.iter().chain(named).cloned());
         let files: BTreeSet<_> = files.filter(is_env_file).collect();

@@ -13,6 +13,8 @@ const MAX_FILE_BYTES: u64 = 1024 * 1024;
 const DEPENDENCIES: [&str; 5] =
     ["__pycache__", "node_modules", "site-packages", "target", "vendor"];
 const QUOTES: [char; 3] = ['"', '\'', '`'];
+const MAX_LITERALS: usize = 8;
+const LOADERS: [&str; 4] = ["load_dotenv(", "dotenv.config(", "env_file=", "read_env("];
 const SOURCES: [&str; 8] = ["cjs", "js", "mjs", "mts", "py", "sh", "ts", "tsx"];
 
 /// The files in and below some directories, without dependencies and other repositories.
@@ -56,8 +58,14 @@ pub(super) fn read(file: &Path) -> String {
 pub(super) struct Fallback {
     pub(super) file: PathBuf,
     pub(super) variable: &'static str,
+    pub(super) value: Other,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Other {
     /// A literal without its quotes, or the start of an expression.
-    pub(super) value: String,
+    Code(String),
+    Variable(String),
 }
 
 /// What source files say of base URLs.
@@ -81,39 +89,42 @@ pub(super) fn search<'a>(
             let places = text.match_indices(variable).map(|(at, _)| text.split_at(at));
             let looked_up =
                 places.filter_map(|(before, it)| fallback(before, &it[variable.len()..]));
-            for value in looked_up.chain(declared_default(&text, variable)) {
-                found.fallbacks.push(Fallback {
-                    file: file.clone(),
-                    variable,
-                    value: value.to_owned(),
-                });
+            let declared = declared_default(&text, variable).map(|it| Other::Code(it.to_owned()));
+            for value in looked_up.chain(declared) {
+                found.fallbacks.push(Fallback { file: file.clone(), variable, value });
             }
         }
-        for path in text.lines().filter_map(env_file_in) {
+        for path in text.lines().flat_map(env_files_in) {
             // The code may start from any directory above itself. The nearest is likeliest.
             let mut starts = file.ancestors().map(Path::to_owned).chain(std::env::home_dir());
-            found.env_files.extend(starts.find_map(|dir| dir.join(&path).canonicalize().ok()));
+            found.env_files.extend(
+                starts
+                    .find_map(|dir| dir.join(&path).canonicalize().ok().filter(|it| it.is_file())),
+            );
         }
     }
     found
 }
 
-/// The path that the literals of a line spell, if it is that of a `.env` file.
-fn env_file_in(line: &str) -> Option<PathBuf> {
-    if !line.contains(".env") || is_comment(line) {
-        return None;
+/// The paths that the literals of a line may spell, if it may load a `.env` file.
+fn env_files_in(line: &str) -> Vec<PathBuf> {
+    if !line.contains("env") || is_comment(line) {
+        return Vec::new();
     }
-    let mut path = PathBuf::new();
-    for literal in line.split(QUOTES).skip(1).step_by(2) {
-        // As in `f"{ROOT}/config/.env"`.
-        let literal = literal.rsplit("}/").next()?;
-        path.push(literal.trim_start_matches("~/"));
-        if literal.split('.').skip(1).any(|it| it == "env") {
-            // A file of this name is searched anyway.
-            return (path != Path::new(".env")).then_some(path);
+    let loads = LOADERS.iter().any(|it| line.contains(it));
+    // As in `f"{ROOT}/config/.env"`.
+    let literals = line.split(QUOTES).skip(1).step_by(2).filter_map(|it| it.rsplit("}/").next());
+    let literals: Vec<_> =
+        literals.map(|it| it.trim_start_matches("~/")).take(MAX_LITERALS).collect();
+    let mut paths = Vec::new();
+    for (end, last) in literals.iter().enumerate() {
+        if loads || last.contains(".env") {
+            paths.extend((0..=end).map(|start| literals[start..=end].iter().collect::<PathBuf>()));
         }
     }
-    None
+    // A file of this name is searched anyway.
+    paths.retain(|it| it != Path::new(".env"));
+    paths
 }
 
 fn is_comment(line: &str) -> bool {
@@ -132,7 +143,7 @@ fn declared_default<'a>(text: &'a str, variable: &str) -> Option<&'a str> {
 }
 
 /// The fallback in the code before and after the name of a variable.
-fn fallback<'a>(before: &str, after: &'a str) -> Option<&'a str> {
+fn fallback(before: &str, after: &str) -> Option<Other> {
     let line = before.rsplit('\n').next()?.trim_start();
     let is_in_longer_name = before.ends_with(|c: char| c.is_alphanumeric() || c == '_');
     if is_in_longer_name || is_comment(line) {
@@ -149,13 +160,19 @@ fn fallback<'a>(before: &str, after: &'a str) -> Option<&'a str> {
             operators.iter().find_map(|it| after.strip_prefix(it))?.trim_start()
         }
     };
+    let lookups = ["os.getenv(", "os.environ.get(", "os.environ[", "process.env."];
+    if let Some(name) = lookups.iter().find_map(|it| value.strip_prefix(it)) {
+        let mut words =
+            name.trim_start_matches(QUOTES).split(|c: char| !c.is_alphanumeric() && c != '_');
+        return words.next().map(|it| Other::Variable(it.to_owned()));
+    }
     let value = value.trim_start_matches(QUOTES);
     let value = value.split(|c: char| QUOTES.contains(&c) || "}),; \n".contains(c)).next()?;
-    // Another variable or a condition may follow too, as in `if not getenv(..) or is_ci`.
+    // A condition may follow too, as in `if not getenv(..) or is_ci`.
     let is_server = value.contains(':') && !value.ends_with(':')
         || value.contains("URL") && !value.contains("env")
         || call.ends_with("setdefault(") && !value.is_empty();
-    is_server.then_some(value)
+    is_server.then(|| Other::Code(value.to_owned()))
 }
 
 #[cfg(test)]
@@ -168,9 +185,14 @@ mod tests {
             ("config({ path: '../config/.env', encoding: 'utf8' })", Some("../config/.env")),
             ("load_dotenv(ROOT / 'etc' / 'app.env')", Some("etc/app.env")),
             ("load_dotenv(f'{ROOT}/etc/.env.ci')", Some("etc/.env.ci")),
+            ("load_dotenv('.envs/.django')", Some(".envs/.django")),
             ("process.env['A']", None),
         ] {
-            assert_eq!(env_file_in(line), expected.map(PathBuf::from), "{line}");
+            assert_eq!(
+                env_files_in(line).into_iter().max_by_key(|it| it.as_os_str().len()),
+                expected.map(PathBuf::from),
+                "{line}"
+            );
         }
         for (code, expected) in [
             ("class S(BaseSettings):\n  v: str = 'http://a'", Some("http://a")),
@@ -196,7 +218,12 @@ mod tests {
             ("# os.getenv('V', 'http://a')", None),
         ] {
             let (before, after) = code.split_once('V').unwrap();
-            assert_eq!(fallback(before, after), expected, "{code}");
+            assert_eq!(
+                fallback(before, after),
+                expected.map(|it| Other::Code(it.into())),
+                "{code}"
+            );
         }
+        assert_eq!(fallback("getenv('", "') or os.getenv('W')"), Some(Other::Variable("W".into())));
     }
 }

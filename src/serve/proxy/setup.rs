@@ -11,7 +11,7 @@ use super::TapedRequest;
 use super::answer::TOOL_NAME;
 use super::dotenv::{Dotenv, Found};
 use super::options::Options;
-use super::project::{self, Fallback, InCode};
+use super::project::{self, Fallback, InCode, Other};
 use super::provider::Provider;
 use super::recording::Recorded;
 use super::session::{Session, UNKNOWN_UPSTREAM};
@@ -129,9 +129,18 @@ impl Setup {
     /// The provider's own server, unless the program's code has another for an unset variable.
     fn by_default(&mut self, provider: Provider) -> Option<String> {
         let (default, variable) = (provider.default_upstream()?, provider.variable());
-        let is_other = |it: &&Fallback| {
-            let url = provider.upstream(&it.value.replace("localhost", "127.0.0.1"));
-            it.variable == variable && url.as_deref() != Some(default)
+        let differs = |url: &str| {
+            provider.upstream(&url.replace("localhost", "127.0.0.1")).as_deref() != Some(default)
+        };
+        let is_other = |it: &&Fallback| match &it.value {
+            _ if it.variable != variable => false,
+            Other::Code(url) => differs(url),
+            Other::Variable(name) => {
+                let in_files = self.dotenv.assignments.iter().filter(|it| it.name == *name);
+                let mut values =
+                    in_files.map(|it| it.value.clone()).chain(self.options.variable(name));
+                values.any(|it| it.contains("://") && differs(&it))
+            }
         };
         Some(match self.fallbacks.iter().find(is_other) {
             Some(it) => self.refuse(&format!("{} has a default for {variable}", it.file.display())),
