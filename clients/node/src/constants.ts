@@ -9,6 +9,10 @@ const SECRET_NAME =
 const KEY_SHAPE = /\b(sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_|AKIA|AIza)[\w-]{16,}/g;
 /** A name such as `hf_wikitext_103_train_split` only begins like a key. */
 const WORDS = /^[a-z]+(?:[_-][a-z\d]{1,15})+$/;
+/** A base URL of the model proxy, which is another one in each run. Its settings are in Base64. */
+const PROXY = /http:\/\/127\.0\.0\.1:\d+\/proxy\/\w+\.([\w-]{8,})\/(?:openai\/v1|\w+)\/?/g;
+/** A header that was made from a key which is not set. */
+const NO_KEY = /^Bearer (undefined|evalmesh-replay)?$/;
 /** A shorter secret is often a common word. */
 const MIN_SECRET = 8;
 export const SECRET = "\0secret";
@@ -17,9 +21,11 @@ export class Texts {
   /** Whether a text had the path of the project. */
   hasRoot = false;
   readonly #root: string;
+  readonly #isTaped: boolean;
   #fromEnvironment?: Map<string, string>;
 
-  constructor(root: string) {
+  constructor(root: string, isTaped: boolean) {
+    this.#isTaped = isTaped;
     this.#root = root;
   }
 
@@ -35,6 +41,8 @@ export class Texts {
   }
 
   describe(text: string): string {
+    if (this.#isTaped && NO_KEY.test(text)) text = `Bearer ${SECRET}`;
+    text = text.replace(PROXY, (_, it: string) => `\0proxy${this.#isTaped ? "" : upstream(it)}`);
     if (text.length >= MIN_SECRET) {
       for (const [value, replacement] of this.#replaced) {
         // A password such as "postgres" would hide the edits of a prompt.
@@ -54,9 +62,10 @@ export class Texts {
     const api = process.env.EVALMESH_API_URL;
     for (const [name, value = ""] of Object.entries(process.env)) {
       if (SECRET_VARIABLE.test(name.toUpperCase()) && value.length >= MIN_SECRET) {
-        found.push([value, SECRET]);
-      } else if (api && value.startsWith(api)) {
-        // The address of the model proxy is another one in each run.
+        // It may be a setting, such as `SORT_KEY`.
+        const isSure = SECRET_NAME.test(name.toUpperCase()) || /\d/.test(value);
+        if (isSure || this.#isTaped) found.push([value, SECRET]);
+      } else if (api && value === api) {
         found.push([value, "\0proxy"]);
       }
     }
@@ -75,4 +84,10 @@ export function withoutRoot(text: string, root: string): string {
 function upperSnake(name: string): string {
   const last = name.slice(name.lastIndexOf(".") + 1);
   return last.replace(/(?<=[a-z\d])(?=[A-Z])/g, "_").toUpperCase();
+}
+
+/** The end of a base URL's settings, which begins with the upstream. */
+function upstream(settings: string): string {
+  const bytes = Buffer.from(settings, "base64url");
+  return bytes.subarray(bytes.indexOf("://")).toString("hex");
 }

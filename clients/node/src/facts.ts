@@ -1,7 +1,7 @@
 /** What walks have found out about functions. It is kept, since the inspector is slow. */
 
-import type { Inspector, Scope } from "./inspector.js";
-import { type Use, textOf, usesOf } from "./source.js";
+import { Inspector, type Scope } from "./inspector.js";
+import { type Use, parametersOf, textOf, usesOf } from "./source.js";
 
 /** What never changes about a function. */
 export interface Facts {
@@ -27,6 +27,8 @@ const MAX_TEXTS = 2000;
 /** The functions that Node, Jest and compilers put around a CommonJS module. */
 const AROUND_MODULE = /^(Script|Closure|Closure \(Object\.<anonymous>\))$/;
 const factsByFunction = new WeakMap<object, Facts>();
+const parametersByFunction = new WeakMap<object, string[]>();
+const MAX_WRAPPERS = 3;
 const usesByText = new Map<string, Use[]>();
 
 export function factsOf(inspector: Inspector, value: object): Facts {
@@ -43,6 +45,24 @@ export function usesIn(inspector: Inspector, facts: Facts): Use[] {
   facts.uses ??= usesByText.get(facts.text) ?? usesOf(inspector, facts.text);
   if (usesByText.size < MAX_TEXTS) usesByText.set(facts.text, facts.uses);
   return facts.uses;
+}
+
+/** The names of the parameters of a tool's function, or of what it passes its arguments on to. */
+export function namesIn(value: object, levels = MAX_WRAPPERS): string[] {
+  const known = parametersByFunction.get(value);
+  if (known) return known;
+  let names = parametersOf(value);
+  const mayWrap = levels > 0 && /\.\.\.|\barguments\b|\[native code]/.test(textOf(value));
+  const inspector = mayWrap && !names.slice(1).some(Boolean) ? Inspector.shared() : undefined;
+  if (inspector) {
+    const { scopes, parts } = inspector.internals(value);
+    const captured = belowTopLevel(scopes).flatMap((it) => Object.values(it.object));
+    const inner = [parts[0], ...captured].find((it) => typeof it === "function");
+    const bound = Array.isArray(parts[2]) ? parts[2].length : 0;
+    if (inner) names = namesIn(inner, levels - 1).slice(bound);
+  }
+  parametersByFunction.set(value, names);
+  return names;
 }
 
 export function belowTopLevel(scopes: Scope[]): Scope[] {

@@ -164,8 +164,9 @@ export function* entriesOf(value: object): Iterable<[unknown, unknown]> {
     yield* Array.prototype.entries.call(value);
   } else {
     const hasGetters = isModule(value);
-    for (const key of Object.getOwnPropertyNames(value)) {
-      yield [key, hasGetters ? propertyOf(value, key)?.value : memberOf(value, key)];
+    for (const key of isPlain(value) ? Reflect.ownKeys(value) : Object.getOwnPropertyNames(value)) {
+      const isExport = hasGetters && typeof key === "string";
+      yield [key, isExport ? propertyOf(value, key)?.value : memberOf(value, key)];
     }
   }
 }

@@ -6,8 +6,8 @@ import { isDeepStrictEqual } from "node:util";
 import { withoutRoot } from "./constants.js";
 import { type Definition, describe, encodeArguments, keysOf, policyOf } from "./definition.js";
 import { warnOnce } from "./errors.js";
+import { namesIn } from "./facts.js";
 import type { Present } from "./identity.js";
-import { parametersOf } from "./source.js";
 import type { Plain } from "./values.js";
 
 /** Tells the node for which calls the policy `once` decides together. */
@@ -90,7 +90,7 @@ export class Question {
 
   /** The arguments with the names of their parameters, by which the node knows a password. */
   get named(): [string, unknown][] {
-    const names = parametersOf(this.#tool.function);
+    const names = namesIn(this.#tool.function);
     return this.#args.map((it, index) => [names[index + 1] ?? "", it]);
   }
 

@@ -42,12 +42,8 @@ export function textOf(of: object): string {
   return Function.prototype.toString.call(of).replaceAll("\r\n", "\n");
 }
 
-const parameters = new WeakMap<object, string[]>();
-
 /** The names of a function's parameters. That of a pattern is empty. */
 export function parametersOf(of: object): string[] {
-  let names = parameters.get(of);
-  if (names) return names;
   const text = textOf(of).replace(/\/\*.*?\*\/|\/\/[^\n]*|(["'`])(?:\\.|[^\\])*?\1/gs, "");
   let list = "";
   let depth = 0;
@@ -56,9 +52,7 @@ export function parametersOf(of: object): string[] {
     if (")]}".includes(character) && --depth < 0) break;
     if (depth === 0) list += character;
   }
-  names = list.split(",").map((it) => /^\w+/.exec(it.trim())?.[0] ?? "");
-  parameters.set(of, names);
-  return names;
+  return list.split(",").map((it) => /^\w+/.exec(it.trim())?.[0] ?? "");
 }
 
 export function isNative(text: string): boolean {

@@ -101,7 +101,7 @@ export class Walk {
   constructor(inspector: Inspector, home: Home, assigned: Set<string>, isTaped: boolean) {
     this.#inspector = inspector;
     this.#home = home;
-    this.#texts = new Texts(home.root);
+    this.#texts = new Texts(home.root, isTaped);
     this.#assigned = assigned;
     this.#isTaped = isTaped;
     this.#held = new Held(inspector, this.#texts, {
@@ -160,7 +160,10 @@ export class Walk {
   }
 
   #object(value: object, name: string): string {
-    if (types.isRegExp(value)) return String(value) + this.#held.codeIn(value, name);
+    if (types.isRegExp(value)) {
+      const added = this.#later(value, () => this.#properties(value, name, Object.keys(value)));
+      return String(value) + added + this.#held.codeIn(value, name);
+    }
     if (value === console) return "console";
     const isData = !types.isProxy(value) && (Array.isArray(value) || isPlain(value));
     if (!isData || types.isModuleNamespaceObject(value) || !Object.isFrozen(value)) {
@@ -364,6 +367,9 @@ export class Walk {
     // `Function.prototype` is plain, and a base class is not.
     const base: unknown = Object.getPrototypeOf(value);
     if (typeof base === "function" && !isPlain(base)) texts.push(this.#function(base, { name }));
+    if (base && typeof base === "object" && !Object.hasOwn(base, "constructor")) {
+      texts.push(this.#object(base, name));
+    }
     const { prototype } = value as { prototype?: object };
     if (prototype) {
       texts.push(this.#properties(prototype, name, addedTo(prototype, facts.text)));
@@ -432,6 +438,10 @@ export class Walk {
     const path = [name, ...rest].join(".");
     const isMemberName = /^class\b/.test(facts.text) && facts.text.includes(`[${path}]`);
     if (!property && isMemberName) return this.#leaveOut(path);
+    const { get }: { get?: object } = property ?? {};
+    if (get && this.#isOwn(get)) return this.#function(get, { name });
+    const isReplaced = typeof value === "function" && name !== "fetch" && this.#isOwn(value);
+    if (isReplaced && !this.#isTaped) return this.#follow(value, rest, facts, { name });
     if (!property || value === undefined) return "";
     if (!property.enumerable && property.configurable && Object(value) === value) return "";
     if (typeof value === "function" && property.configurable) {
@@ -515,10 +525,18 @@ export class Walk {
     if (typeof method !== "function" || tools.has(method)) return "";
     const facts = this.#facts(method);
     const library = this.#libraryOf(method);
+    if (library === "node" && !isNative(facts.text) && this.#hasOwn(method)) {
+      // As `promisify` does, it may pass its `this` on.
+      const wrapped = this.#given(method).filter(
+        ([, it]) => typeof it === "function" && this.#isOwn(it),
+      );
+      return wrapped.map(([, it]) => this.#receiver(owner, it, user, way)).join("");
+    }
     if (library === "node" || /^class\b/.test(facts.text) || isArrow(facts.text)) return "";
     let uses = this.#uses(facts).filter((it) => it.path[0] === "this");
     if (uses.length === 0) return "";
     if (isModule(owner)) {
+      if (!library && facts.text.includes("this[")) return this.#captured(owner, way);
       // The `this` of a constructor function is not its module.
       uses = uses.filter(({ path: [, key] }) => !library && key !== undefined && key in owner);
     } else if (library) {

@@ -34,6 +34,13 @@ async function isHit(made: Tool<[], unknown> | Promise<Tool<[], unknown>>): Prom
 
 // `USED` and `UNUSED` are the places of edits. `f` returns `USED`.
 const PROGRAMS = [
+  `import { promisify } from "node:util"; const o = { n: USED, a(done) { done(null, this.n); } };
+   o.b = promisify(o.a); const f = () => o.b();`,
+  `Object.defineProperty(globalThis, "GOT", { get: () => USED, configurable: true });
+   const f = () => GOT;`,
+  `const R = Object.assign(/a/, { n: USED }); const f = () => R.n;`,
+  `const BASE = "http://127.0.0.1:UNUSED/proxy/a." + btoa("http://aUSED") + "/openai/v1";
+   const f = () => Number(atob(BASE.split(/[./]/)[8]).at(-1));`,
   `class A { n1() { return 1; } n2() { return 2; } } A.prototype.n = A.prototype.nUSED;
    const f = () => new A().n();`,
   `const N = USED; class A { get n() { return this.m; } }
@@ -347,7 +354,8 @@ test("answers of version 0.1 are used from tapes, and from the node on request",
 test("the value of a parameter such as `password` is not on a tape", async () => {
   const options = { observed: true, tape: "login.jsonl" };
   await tool("login", (_, user: string, password: string) => user < password, options)("a", "pw1");
-  await tool("optional", (_, apiKey: string = "") => !apiKey, options)("Zebra01horse");
+  const optional = (_: unknown, apiKey = "") => !apiKey;
+  await tool("bound", optional.bind(null), { ...options, version: 1 })("Zebra01horse");
   deepEqual(readFileSync("login.jsonl", "utf8").match(/<secret>|pw1|Zebra/g)?.length, 2);
   ok(!/pw1|Zebra/.test(readFileSync("login.jsonl", "utf8")));
 });

@@ -45,6 +45,19 @@ def scaled(factor):
 # «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
 # only the loaded class shows.
 FOLLOWED = {
+    "dictionary of a module": "import pkg\nA = lambda: pkg.__dict__"
+    + USE
+    + "\n# pkg/__init__.py\nB = «1|2»",
+    "query in a module": "import pkg\nB = «1|2»\nA = lambda a: a.query(pkg.C[0])"
+    + USE
+    + "\n# pkg/__init__.py\nC = ('a > @B',)",
+    "enum in a library": "import http\nlibrary.url = http.HTTPStatus(20«1|2»)\n"
+    "A = lambda: library.url" + USE,
+    "attribute of a partial": "B = functools.partial(len)\nB.c = «1|2»\nA = lambda: B.c" + USE,
+    "assigned signature": "import inspect\ndef A(): pass\n"
+    "A.__signature__ = inspect.signature(lambda «a|b»: 1)" + USE,
+    "unassigned field": "@dataclass(frozen=True)\nclass B:\n a: int\n b: int = field(init=False)\n"
+    "A = B(«1|2»)" + USE,
     "method of a versioned result": "class B:\n def b(self): return «1|2»\n"
     "@tool(version=1)\ndef A() -> list[B]: pass" + USE,
     "order of a versioned tuple": "A = collections.namedtuple('A', '«a b|b a»')\n"
@@ -194,6 +207,8 @@ KEPT = {
 }
 # These edits count, except on a tape.
 LOCAL = [
+    "A = 'http://127.0.0.1:1/proxy/a.aHR0cDovL2«E|I»/openai/v1'" + USE,
+    "A = 'Bearer «None|sk-0123456789abcdef»'" + USE,
     "class B: b = «1|2»\nb = B()\ndef A():\n global b\n b = b" + KEYED,
     "«|library.even = lambda it: 1»\ndef A():\n from library import even" + USE,
     "PAD_TOKEN = «None|''»\ndef A(): return PAD_TOKEN" + USE,

@@ -437,3 +437,26 @@ def test_a_secret_in_another_form_stays_off_the_tape(node, form):
 
     with pytest.warns(evalmesh.CacheWarning, match="not on the tape.*secret"):
         list(repeat("Zebra01@horse"))
+
+
+def test_a_server_that_an_earlier_test_or_a_childs_variable_names(pytester, model):
+    test = f"""
+        import subprocess, sys, pytest
+        from ask import ask
+
+        pytestmark, URL = pytest.mark.tape, "{model.url}/v1"
+
+        def test_child():
+            child = [sys.executable, "-c", "import ask; ask.ask('a')"]
+            subprocess.run(child, env=dict(OPENAI_BASE_URL=URL), check=True)
+
+        def test_earlier(monkeypatch):
+            monkeypatch.setenv("OPENAI_BASE_URL", URL)
+
+        def test_later():
+            ask("b", URL)
+    """
+    pytester.makepyfile(ask=ASK, test_it=test)
+    for _ in range(2):
+        pytester.runpytest_subprocess("--record-mode=once").assert_outcomes(passed=3)
+    assert len(model.requests) == 2

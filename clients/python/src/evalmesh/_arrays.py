@@ -49,13 +49,22 @@ def _of_dtype(dtype: Any) -> Any:
         return {"coerce": dtype.coerce, **missing}
     if dtype.metadata or dtype.subdtype or dtype.isbuiltin == _OF_OTHER_PACKAGE:
         raise TypeError(f"the name of the type {dtype} does not describe it")
-    try:
-        return _numpy().lib.format.dtype_to_descr(dtype)
-    except ValueError as error:
-        raise TypeError(f"the type {dtype} cannot be stored: {error}") from None
+    if not dtype.isalignedstruct:
+        with contextlib.suppress(ValueError):  # its fields are out of order
+            return _numpy().lib.format.dtype_to_descr(dtype)
+    fields = [dtype.fields[it] for it in dtype.names]
+    return {
+        "names": dtype.names,
+        "formats": [(_of_dtype(it[0].base), it[0].shape) for it in fields],
+        "offsets": [it[1] for it in fields],
+        "itemsize": dtype.itemsize,
+        "aligned": dtype.isalignedstruct,
+    }
 
 
 def _dtype(description: Any) -> Any:
+    if type(description) is dict and "names" in description:
+        return _numpy().dtype(description)
     if type(description) is dict:
         return _numpy().dtypes.StringDType(**description)
     return _numpy().lib.format.descr_to_dtype(description)
@@ -119,6 +128,8 @@ def _of_column(column: Any) -> Any:
         return "category", values.codes, dtype.categories, dtype.ordered
     if isinstance(dtype, pandas.DatetimeTZDtype):
         return "zoned", values.tz_convert(None).to_numpy(), dtype.tz
+    if isinstance(dtype, pandas.SparseDtype):
+        return "sparse", values.to_dense(), dtype.fill_value, values.kind
     if pandas.api.types.pandas_dtype(str(dtype)) != dtype:
         raise TypeError(f"the name of {dtype!r} does not describe it")
     return "named", str(dtype), list(values.to_numpy(dtype=object))
@@ -131,6 +142,8 @@ def _column(content: Any) -> Any:
             return pandas.Categorical.from_codes(codes, categories, ordered)
         case "zoned", times, zone:
             return pandas.array(times).tz_localize("UTC").tz_convert(zone)
+        case "sparse", items, fill_value, kind:
+            return pandas.arrays.SparseArray(items, fill_value=fill_value, kind=kind)
         case "named", name, items:
             return pandas.array(items, dtype=name)
     return content[1]

@@ -102,6 +102,8 @@ def heading(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
     words = docstring(function.__doc__)
     way = dataclasses.replace(way, by_content=True, is_signature=True)
     positional = function.__code__.co_posonlyargcount
+    if isinstance(signature := vars(function).get("__signature__"), inspect.Signature):
+        hints["its parameters"] = [(it.name, it.default) for it in signature.parameters.values()]
     return walk.value((function.__name__, words, positional, list(hints.items())), way)
 
 

@@ -28,7 +28,9 @@ class Codec(NamedTuple):
     decode: Callable[[Any], Any]
 
 
-_FACTORIES = {repr(it): it for it in (None, list, dict, set, int, float, str)}
+_FACTORIES = {
+    repr(it): it for it in (None, list, dict, set, int, float, str, bool, collections.Counter)
+}
 
 
 def _of_defaultdict(value: Any) -> Any:

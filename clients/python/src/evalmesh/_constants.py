@@ -1,5 +1,6 @@
 """Describes constant texts without their secrets, and without the place of the checkout."""
 
+import base64
 import os
 import re
 
@@ -12,6 +13,10 @@ _SECRET_NAME = re.compile(
 _KEY_SHAPE = re.compile(
     r"\b((sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_)(?=[\w-]*?[^\W_]{16})|AKIA|AIza)[\w-]{16,}"
 )
+# A base URL of the model proxy, which is another one in each run. It has its settings in Base64.
+_PROXY = re.compile(r"http://127\.0\.0\.1:\d+/proxy/\w+\.([\w-]{8,})/(openai/v1|\w+)/?", re.ASCII)
+# A header that was made from a key which is not set.
+_NO_KEY = re.compile("Bearer (None|evalmesh-replay)?")
 # A shorter secret is often a common word.
 _MIN_SECRET = 8
 SECRET = "\0secret"
@@ -23,12 +28,17 @@ class Texts:
         self._root = root and root != os.sep and re.compile(re.escape(root) + r"(?![\w.-])")
         door = os.environ.get("EVALMESH_API_URL")
         self._replaced = {}
+        # The values that may be settings, such as that of `SORT_KEY`.
+        self._doubtful: set[str] = set()
+        self.local: dict[str, None] = {}
+        """What was left out, and counts without a tape."""
         for name, value in sorted(os.environ.items(), key=lambda it: -len(it[1])):
             is_secret = _SECRET_VARIABLE.search(name.upper()) and len(value) >= _MIN_SECRET
             if is_secret and hides_secrets:
                 self._replaced[value] = SECRET
-            elif door and value.startswith(door):
-                # The address of the model proxy is another one in each run.
+                if not _SECRET_NAME.search(name) and not re.search(r"\d", value):
+                    self._doubtful.add(value)
+            elif value == door:
                 self._replaced[value] = "\0proxy"
         self.has_root = False
         """Whether a text had the path of the project."""
@@ -38,6 +48,8 @@ class Texts:
         if not self._hides_secrets:
             return False
         if value is None or (type(value) is str and (not value or value in self._replaced)):
+            if value in self._doubtful:
+                self.local[str(value)] = None
             return bool(_SECRET_VARIABLE.search(name.upper()))
         return False
 
@@ -46,6 +58,12 @@ class Texts:
         return is_word and bool(_SECRET_NAME.search(name))
 
     def describe(self, text: str) -> str:
+        self.local |= dict.fromkeys(it for it in sorted(self._doubtful) if it in text)
+        self.local |= dict.fromkeys(_upstream(it[1]) for it in _PROXY.finditer(text))
+        text = _PROXY.sub("\0proxy", text)
+        if self._hides_secrets and _NO_KEY.fullmatch(text):
+            self.local[text] = None
+            text = f"Bearer {SECRET}"
         for value, replacement in self._replaced.items():
             # A password such as "postgres" would hide the edits of a prompt.
             if not value.isalpha():
@@ -56,3 +74,9 @@ class Texts:
             text, count = self._root.subn("\0root", text)
             self.has_root |= count > 0
         return ascii(text)
+
+
+def _upstream(settings: str) -> str:
+    """The end of a base URL's settings, which begins with the upstream."""
+    padding = "A" * (-len(settings) % 4)
+    return base64.urlsafe_b64decode(settings + padding).partition(b"://")[2].rstrip(b"\0").hex()

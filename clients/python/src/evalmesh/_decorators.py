@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from . import _kinds, _source
 from ._bindings import TOOL
 from ._kinds import public_name
+from ._values import SCALARS
 
 if TYPE_CHECKING:
     from ._walk import Walk
@@ -72,6 +73,8 @@ def settings(walk: "Walk", module: str, held: Mapping[str, Any], way: "Way") -> 
     package = module.partition(".")[0]
     if package == "contextlib" and "self" in held and walk.has_code:
         return _context_manager(walk, held["self"], way)
+    if module == "unittest.mock":
+        return walk.leave_out(way.to(f"the patches of {way.name}"))
     if package in _kinds.NEUTRAL_PACKAGES:
         # They may have callbacks. A mapping is a cache.
         walk.follow_code_in([it for it in held.values() if not issubclass(type(it), Mapping)])
@@ -112,6 +115,20 @@ def arguments(walk: "Walk", decorator: Any, way: "Way") -> str:
     held = getattr(decorator, "__dict__", {})
     names = [it for it in held if it.lstrip("_") in given and it not in assigned]
     return walk.values({it: walk.bindings.item(held, it) for it in names}, way) if names else ""
+
+
+def constant(walk: "Walk", owner: Any, chain: tuple[str, ...], way: "Way") -> str:
+    """A constant that the code takes from a function, wrapper or class, whoever has made that."""
+    if not chain or not walk.has_code or not callable(owner):
+        return ""
+    name, is_class = chain[0], issubclass(type(owner), type)
+    if is_class and name == "__name__":
+        return str(walk.bindings.attribute(owner, name))
+    is_described = walk.home.has_class(owner if is_class else type(owner))
+    held = getattr(owner, "__dict__", {})
+    if is_described or name.startswith("_") or type(held.get(name)) not in (*SCALARS, bool, tuple):
+        return ""
+    return walk.values({name: walk.bindings.item(held, name)}, way)
 
 
 def titles(walk: "Walk", held: Mapping[str, Any], way: "Way") -> str:

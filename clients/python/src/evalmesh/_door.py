@@ -53,6 +53,7 @@ class Door:
         self._patch(concurrent.futures.ProcessPoolExecutor, "submit", self._give_to_process)
         for name in ("apply_async", "_map_async", "imap", "imap_unordered"):
             self._patch(multiprocessing.pool.Pool, name, self._give_to_process)
+        self._patch(multiprocessing.process.BaseProcess, "start", self._start_worker)
         clients = [("anthropic", "Anthropic"), ("anthropic", "AsyncAnthropic")]
         methods: _wrapping.Methods = {it: {"_validate_headers": self._check_key} for it in clients}
         methods["joblib.externals.loky", "ProcessPoolExecutor"] = {"submit": self._give_to_process}
@@ -165,6 +166,13 @@ class Door:
             return give(pool, *args, **kwargs)
         function, *rest = args or [kwargs.pop("func" if "func" in kwargs else "fn")]
         return give(pool, _pools.Task.of(function, self.sessions, self._tape()), *rest, **kwargs)
+
+    def _start_worker(self, start: Any, process: Any) -> None:
+        """The child of a fork server has the variables with which that server was started."""
+        method = getattr(process, "_start_method", None) or multiprocessing.get_start_method()
+        if method != "fork" and getattr(process, "_target", None):
+            process._target = _pools.Task.of(process._target, self.sessions, self._tape())
+        start(process)
 
     def _check_key(self, check: Any, *args: Any, **kwargs: Any) -> None:
         """Anthropic's client can be made without a key, and so may have got no placeholder."""

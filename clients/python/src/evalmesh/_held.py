@@ -139,6 +139,14 @@ def is_variable(kind: type) -> bool:
     return is_flag or issubclass(kind, (threading.local, contextvars.ContextVar))
 
 
+def present(variable: Any) -> Any:
+    """The value of a context variable."""
+    try:
+        return variable.get() if type(variable) is contextvars.ContextVar else None
+    except LookupError:
+        return None
+
+
 def initializer(pool: Any) -> tuple[Any, ...] | None:
     """What a pool calls in each of its threads, with the arguments."""
     held = getattr(pool, "__dict__", {})

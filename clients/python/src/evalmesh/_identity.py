@@ -341,7 +341,10 @@ class HiddenState:
             self._texts = self._texts or Texts(self._home.root, hides_secrets=self._is_taped)
             walk = Walk(self._home, self._given.version is None, self._texts)
             name = kind.__qualname__
-            self._known[same] = walk.digest([(state, Way(name, by_content=True))]), state
+            digest = walk.digest([(state, Way(name, by_content=True))])
+            if self._texts.local and not self._is_taped:
+                digest += _digest(list(self._texts.local))
+            self._known[same] = digest, state
             left_out = [*walk.unfollowed, *walk.sentinels.values()]
             self.unknown += [it for it in left_out if it.startswith(f"{name}.")]
             self._followed |= {id(it): it for it in walk.followed}
@@ -385,6 +388,8 @@ def follow_local(walk: Walk) -> tuple[str, list[str]]:
         other = Walk(walk.home, texts=walk.texts)
         local += "+" + other.digest((it, Way("")) for it in others.values())
         walk.bindings.extend(other.bindings)
+    if walk.texts.local and walk.has_code:
+        local += "+" + _digest(list(walk.texts.local))
     return local, unknown
 
 

@@ -12,6 +12,7 @@ import sys
 import time
 import types
 import typing
+from collections.abc import Mapping
 from typing import Any
 
 from . import _source
@@ -30,6 +31,7 @@ DYNAMIC_IN_MODULES = {
     "importlib.import_module",
     "importlib.util.spec_from_file_location",
     "pkgutil.resolve_name",
+    "pydoc.locate",
     "runpy.run_module",
     "runpy.run_path",
     # The objects that these make may be of any class of the project.
@@ -41,12 +43,14 @@ DYNAMIC_IN_MODULES = {
     "shelve.open",
 }
 # The objects in which libraries keep what a program has configured.
-SETTINGS = re.compile("(option|setting|config|params|flags|default)s?$", re.IGNORECASE)
+SETTINGS = re.compile("(option|setting|config|params|flags|default|url|mode)s?$", re.IGNORECASE)
 READ_ANNOTATIONS = {"get_type_hints", "get_annotations", "__annotations__", "annotation"}
 # The settings of these packages' wrappers do not change a result.
 NEUTRAL_PACKAGES = {"tenacity", "backoff", "stamina", "cachetools", *sys.stdlib_module_names}
 # In the expressions that pandas takes in these methods, `@name` is a variable.
-_TAKE_EXPRESSIONS = {"query", "eval"}
+_TAKE_EXPRESSIONS = {"query", "eval", "evaluate"}
+# In those of `pandas.eval` and `numexpr.evaluate`, any name is one.
+_EVAL = [("eval",), ("evaluate",)]
 # DuckDB and Polars take the name of a table for that of a variable.
 _TAKE_SQL = {"query", "sql", "execute"}
 _TABLES = ("DataFrame", "LazyFrame", "Table", "DuckDBPyRelation")
@@ -157,7 +161,7 @@ def in_expressions(uses: _source.Uses, names: dict[str, Any]) -> set[tuple[str, 
     """The variables in texts such as that of `frame.query("x > @LIMIT")`."""
     if not uses.names & (_TAKE_EXPRESSIONS | _TAKE_SQL):
         return set()
-    texts = [it for it in (*uses.names, *map(names.get, uses.names)) if type(it) is str]
+    texts = [*uses.texts, *(text for it in uses.globals for text in _texts_at(it, names))]
     words = {it for text in texts if "from" in text.lower() for it in re.findall(r"\w+", text)}
     found = {it for it in words if type(names.get(it)).__name__ in _TABLES}
     # Any database has an `execute`.
@@ -165,7 +169,21 @@ def in_expressions(uses: _source.Uses, names: dict[str, Any]) -> set[tuple[str, 
         found.clear()
     if uses.names & _TAKE_EXPRESSIONS:
         found |= {it for text in texts for it in _IN_EXPRESSION.findall(text)}
+    packages = {
+        getattr(names.get(it[0]), "__name__", "") for it in uses.globals if it[1:2] in _EVAL
+    }
+    if packages & {"pandas", "numexpr"}:
+        found |= {it for text in texts for it in re.findall(r"\w+", text) if it in names}
     return {tuple(it.split(".")) for it in found}
+
+
+def _texts_at(chain: tuple[str, ...], names: Mapping[str, Any]) -> list[str]:
+    value: Any = names.get(chain[0])
+    if chain[1:] and issubclass(type(value), types.ModuleType | type):
+        return _texts_at(chain[1:], vars(value))
+    if type(value) is dict:
+        value = list(value.values())
+    return [it for it in (value if type(value) in (list, tuple) else [value]) if type(it) is str]
 
 
 def is_submodule(package: types.ModuleType, name: str) -> bool:

@@ -225,9 +225,10 @@ class Lookup:
         return (_RUN, self._tape(), os.getenv("EVALMESH_DATA"), os.getenv("EVALMESH_API_URL"))
 
     def _ignored_texts(self) -> dict[str, str]:
-        """The arguments that are not in the key and may be secret, such as an ignored `api_key`."""
+        """The secrets in the arguments that the node cannot tell, such as an ignored `api_key`."""
         given = self.tool.signature.bind(*self._args, **self._kwargs).arguments
-        return _models.secrets({k: v for k, v in given.items() if k not in self.tool.keyed})
+        ignored = {k: v for k, v in given.items() if k not in self.tool.keyed}
+        return _models.secret_fields(dict(given)) | _models.secrets(ignored)
 
     def _variable(self, name: str) -> str | None:
         if name == _inputs.DECIMALS:

@@ -19,14 +19,16 @@ from typing import Any
 
 from . import _http, _node, _runs, _wrapping
 from ._errors import Error
-from ._values import to_json
+from ._values import field_names, to_json
 
 # The pytest plugin sets this. It returns the URL to which a request is sent.
 redirect: Callable[[str], str] | None = None
 
 _PROXY = re.compile(r"http://[^/]+/proxy/\w+\.[\w-]+/")
-_MAY_BE_SECRET = re.compile("KEY|TOKEN|SECRET|PASS|_PWD|CREDENTIAL|AUTHORIZATION", re.IGNORECASE)
-_URL_WITH_USER = re.compile("://[^/]*@")
+_MAY_BE_SECRET = re.compile("KEY|TOKEN|SECRET|PASS|PWD|CREDENTIAL|AUTHORIZATION", re.IGNORECASE)
+_URL_WITH_USER = re.compile("://[^/]*@|password=", re.IGNORECASE)
+_SECRET_FIELD = re.compile("(password|(^|_)pass|pwd|secret|api_?key|_token)$", re.IGNORECASE)
+_MAX_FIELDS = 100
 _CALL, _REFRESH = "x-evalmesh-call", "x-evalmesh-refresh"
 _AZURE_ORIGIN = "openai.azure_auth_origin"
 _NEVER_CACHED = ("volatile", "effectful")
@@ -45,6 +47,21 @@ def secrets(values: Mapping[str, Any]) -> dict[str, str]:
     found = ((k, v) for k, v in texts if _MAY_BE_SECRET.search(k) or _URL_WITH_USER.search(v))
     # Bytes that are not UTF-8 cannot be sent.
     return {name: value for name, value in found if not re.search("[\ud800-\udfff]", name + value)}
+
+
+def secret_fields(value: Any, levels: int = 3) -> dict[str, str]:
+    """Those of arguments. The node does not see all their names, as in a named tuple."""
+    kind = type(value)
+    names = getattr(kind, "_fields", ()) if issubclass(kind, tuple) else field_names(kind)
+    fields = value if kind is dict else {it: getattr(value, it, None) for it in names}
+    found: dict[str, str] = {}
+    for name, item in list(fields.items())[:_MAX_FIELDS] if levels else ():
+        if type(item) is not str:
+            found |= secret_fields(item, levels - 1)
+        # A dictionary may have the labels of a form.
+        elif _SECRET_FIELD.search(str(name)) and (kind is not dict or re.search(r"\d", item)):
+            found[str(name)] = item
+    return secrets(found)
 
 
 def tell_secrets(url: str, token: str, anew: bool = False) -> None:

@@ -47,6 +47,7 @@ class Uses(NamedTuple):
     """The chains that begin at these imports, with the full names of their modules."""
     names: set[str]
     """Its globals and attributes, and the texts that `getattr` could take."""
+    texts: set[str]
     hints: set[str]
     """Its texts that may be annotations, such as "list[Item]"."""
 
@@ -241,6 +242,7 @@ def uses(code: types.CodeType) -> Uses:
     for inner in _nested(code):
         if inner.co_flags & inspect.CO_OPTIMIZED:  # Python adds names to the body of a class
             found.names.update(inner.co_names, (it for it in inner.co_consts if type(it) is str))
+        found.texts.update(_texts_in(inner.co_consts))
         found.hints.update(filter(_HINT.fullmatch, _texts_in(inner.co_consts)))
         steps = _steps(inner)
         for index, step in enumerate(steps):

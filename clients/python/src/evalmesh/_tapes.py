@@ -50,6 +50,8 @@ class Sessions:
     token: str
     # What the base URLs that were handed out stand for.
     servers: dict[str, Server] = dataclasses.field(default_factory=dict)
+    # The servers that a variable has named for any tape. A client may have kept one.
+    named: dict[Server, None] = dataclasses.field(default_factory=dict)
     notes: set[str] = dataclasses.field(default_factory=set)
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
@@ -141,6 +143,7 @@ class Tape:
                 for url in (own.get(name, "").rstrip("/"), server.url):
                     if "://" in url:
                         self._known[Server(server.provider, url)] = server
+                        self._sessions.named[Server(server.provider, url)] = None
             if ollama := self._known.get(Server("ollama", "http://127.0.0.1:11434")):
                 self._known.setdefault(Server("ollama", "http://localhost:11434"), ollama)
             self._keys = self._placeholders(session)
@@ -198,7 +201,8 @@ class Tape:
             return self._bases[server]
 
     def redirect(self, url: str) -> str:
-        paths = {it: path for it in list(self._known) if (path := it.path_of(url))}
+        servers = [*self._known, *self._sessions.named]
+        paths = {it: path for it in servers if (path := it.path_of(url))}
 
         def fit(server: Server) -> tuple[bool, int]:
             # One server may have the APIs of several providers below `/v1`.
@@ -243,6 +247,13 @@ class Tape:
     def for_child(self, env: dict[str, str]) -> dict[str, str]:
         """The environment of a child process, with this tape in place of the program's servers."""
         urls = {k: v for k, v in self._variables.items() if env.get(k) == self._urls.get(k)}
+        for name, base in self._variables.items():
+            url = env.get(name, "")
+            if name not in urls and url.startswith(("http://", "https://")):
+                server = Server(self._sessions.servers[base.rstrip("/")].provider, url.rstrip("/"))
+                with contextlib.suppress(Error):
+                    own = self.base_url(self._sessions.servers.get(server.url, server))
+                    urls[name] = own + "/" * url.endswith("/")
         # A child that is given a node of its own uses that.
         for_tools = {} if env.keys() & {"EVALMESH_DATA", "EVALMESH_API_URL"} else self.for_tools
         return for_tools | env | urls | self._for_node(env.get("NODE_OPTIONS", ""))

@@ -123,13 +123,16 @@ def content(value: Any) -> Any:
     if isinstance(value, enum.Enum):
         return value.value
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        # One with `init=False` may not be assigned yet.
+        return {it: getattr(value, it) for it in field_names(type(value)) if hasattr(value, it)}
     if is_model(type(value)):
         # The SDKs of model providers send only the fields that are set, so these must stay unset.
         unset = type(value).model_fields.keys() - value.model_fields_set
         omitted = {name for name in unset if type(value).model_fields[name].default is None}
         fields = {**vars(value), **(value.model_extra or {})}
-        names = [*type(value).model_fields, *(value.model_extra or ())]
+        names = [
+            it for it in (*type(value).model_fields, *(value.model_extra or ())) if it in fields
+        ]
         return {it: fields[it] for it in names if it not in omitted or fields.get(it) is not None}
     if isinstance(value, TIMES):
         return value.isoformat()
@@ -246,6 +249,9 @@ def hidden(value: Any) -> dict[str, Any]:
             state[UNIT] = unit
     elif isinstance(value, tuple) and hasattr(kind, "_fields"):
         state[FIELDS] = list(kind._fields)
+    elif isinstance(value, tuple) and hasattr(kind, "n_sequence_fields"):
+        # Some fields of a `struct_time` or `stat_result` are not among its items.
+        state["@others"] = value.__reduce__()[1][1]
     elif isinstance(value, collections.OrderedDict):
         state["@order"] = list(value)
     elif isinstance(value, collections.defaultdict):

@@ -497,10 +497,15 @@ class Walk:
             if _kinds.is_dynamic(value):
                 self.leave_out(way)
             try:
-                return self.named(value, way)
+                return self.named(value, way) + _decorators.constant(self, value, chain, way)
             except RecursionError:
                 return self.leave_out(way)
         if self.home.has(vars(value)):
+            if hasattr(type(value), chain[0]) and chain[0] not in vars(value):
+                # `__dict__`, or a property that the module's own class has.
+                return self._module(value, way) + self._class(type(value), way)
+            if chain[0] == "__name__":
+                return str(value.__name__)
             return self._global(vars(value), chain, way)
         _libraries.warn_of_dynamic(self, ".".join((value.__name__, *chain)))
         setting = _libraries.setting(self, value, chain, way) if self.has_code else None
@@ -550,6 +555,7 @@ class Walk:
         if _held.is_machinery(kind):
             if _held.is_variable(kind) and not way.by_content:
                 self.leave_out(way)
+                self.state.append(_held.present(value))
             start = _held.initializer(value)
             return self._value(start, way) if start else "harmless"
         if kind is re.Pattern:
@@ -563,7 +569,8 @@ class Walk:
             if is_text(kind):
                 added = self.values(hidden(value), way) if hidden(value) else ""
                 return name + self._value(str(value), way) + added
-            if way.by_content and issubclass(kind, _classes.ZONE) and " at 0x" not in repr(value):
+            is_zone = issubclass(kind, _classes.ZONE) and not self.home.has_class(kind)
+            if way.by_content and is_zone and " at 0x" not in repr(value):
                 return repr(value)
             is_open = bool(field_names(kind)) or issubclass(kind, BUILT_IN)
             if _kinds.is_frozen(kind) or (

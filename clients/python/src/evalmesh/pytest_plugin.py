@@ -162,6 +162,9 @@ def _instance_name(fixture: "pytest.FixtureDef[Any]", request: pytest.FixtureReq
         for definition in test._fixtureinfo.name2fixturedefs.get(name, ()):
             needed += [it for it in definition.argnames if it not in needed]
     name = ".".join([*_classes_around(request.node), fixture.argname])
+    # It may override others of its name.
+    namesakes = list(test._fixtureinfo.name2fixturedefs.get(fixture.argname, ()))
+    name += "+" * (namesakes.index(fixture) if fixture in namesakes else 0)
     given = test.callspec.params if hasattr(test, "callspec") else {}
     for it in sorted(given.keys() & needed):
         is_plain = isinstance(given[it], str | int | float) and not os.path.isabs(str(given[it]))
