@@ -112,6 +112,8 @@ impl Redaction {
     pub(crate) fn is_secret_field(&self, name: &str) -> bool {
         let lower = name.to_ascii_lowercase();
         let is_key = lower.ends_with("subscription-key")
+            || lower == "accountkey"
+            || lower == "sharedaccesskey"
             || (lower.starts_with("x-") && (lower.ends_with("-key") || lower.ends_with("-auth")));
         self.is_secret_name(name) || is_cookie(name) || is_key
     }

@@ -149,7 +149,8 @@ impl Redaction {
                     if is_cookie(name) {
                         let header = self.value_after(text, word).map_or("", |it| &text[it]);
                         found.extend(session_cookies(header).map(Cow::from));
-                    } else if name == "Bearer" || Self::is_credential(name) {
+                    } else if ["Bearer", "AccountKey"].contains(&name) || Self::is_credential(name)
+                    {
                         let value = self.value_after(text, word).map(|value| &text[value]);
                         let value = value.map(|it| it.trim_end_matches(['.', ';', ')']));
                         // Prose and code also have "password is required" and `token = read()`.
@@ -188,6 +189,7 @@ impl Redaction {
                 && prefixes.clone().any(|prefix| word.starts_with(prefix))
                 && has_digit(word)
                 && !word.contains("EXAMPLE")
+                && !is_name_of_model(word)
         })
     }
 }
@@ -197,13 +199,14 @@ impl Redaction {
 fn secrets_in(name: &str, value: &str) -> Vec<String> {
     // A connection string or a JSON document has its secrets inside.
     let json = serde_json::from_str(value).unwrap_or_else(|_| Json::from(value.replace(';', " ")));
-    let mut inside = Vec::new();
+    let passwords = url_credentials(value).filter_map(|it| value[it].split_once(':'));
+    let mut inside: Vec<Cow<'_, str>> = passwords.map(|(_, password)| password.into()).collect();
     Redaction::default().find_in("", &json, &mut inside);
     let decode =
         |it: &str| percent_encoding::percent_decode_str(it).decode_utf8_lossy().into_owned();
     let mut found: Vec<_> = inside.iter().flat_map(|it| [decode(it), it.to_string()]).collect();
     let is_secret = holds_secret(name, value);
-    if is_secret && !json.is_object() {
+    if Redaction::is_credential(name.trim_end_matches('S')) && !json.is_object() && is_secret {
         found.extend(value.split(',').map(|it| it.trim().to_owned()));
     }
     // `postgres://inventory:inventory@db` has a word of the project.
@@ -240,8 +243,11 @@ fn holds_secret(name: &str, value: &str) -> bool {
     if last == "KEY" && !start.is_empty() && value.len() >= 16 {
         return has_digit(value);
     }
+    // Neither `PWD` nor `first_pass` has a password.
+    let may_be_short_form =
+        if is_variable { !start.is_empty() } else { ["", "DB", "SMTP"].contains(&start) };
     let has_name = Redaction::is_credential(name.trim_end_matches('S'))
-        || ((!start.is_empty() || !is_variable) && ["PASS", "PWD"].contains(&last))
+        || (may_be_short_form && ["PASS", "PWD"].contains(&last))
         || (VARIANTS.contains(&last) && Redaction::is_credential(start))
         // `TOKEN_ADDRESS` has data, unlike `API_KEY_OF_ADA`.
         || (is_variable && !is_setting(name) && ["API_KEY_", "PASSWORD_"].iter().any(|it| name.contains(it)));
@@ -259,6 +265,12 @@ fn basic_logins(text: &str) -> impl Iterator<Item = String> {
         let bytes = decode(encoded.len()).or_else(|| decode(encoded.len() / 4 * 4))?;
         Some(String::from_utf8_lossy(&bytes).into_owned())
     })
+}
+
+/// Some providers begin both their keys and their models so, as in `xai-grok-4-fast-reasoning`.
+fn is_name_of_model(word: &str) -> bool {
+    ["xai-", "pplx-"].iter().any(|it| word.starts_with(it))
+        && word.split('-').all(|it| it.len() < 16)
 }
 
 fn is_setting(name: &str) -> bool {
@@ -434,6 +446,7 @@ mod tests {
     fn the_secret_in_a_longer_value_is_learned() {
         for (name, value) in [
             ("DATABASE_URL", "postgres://u:Zebra1%40horse@db/x"),
+            ("STORAGE", "AccountName=a;AccountKey=Zebra1@horse"),
             ("ODBC", "Server=db;Password=Zebra1@horse;Uid=a"),
             ("CREDENTIALS", r#"{"client_secret":"Zebra1@horse"}"#),
             ("API_KEYS", "other123,Zebra1@horse"),
@@ -463,7 +476,8 @@ mod tests {
             assert!(holds_secret(name, "Zebra94horse"), "{name}");
             assert!(!holds_secret(name, "/run/keys/1"), "{name}");
         }
-        for name in ["TOKENIZER_MODEL", "SECRET_NAME", "SORT_KEY", "PWD", "token_id"] {
+        for name in ["TOKENIZER_MODEL", "SECRET_NAME", "SORT_KEY", "PWD", "token_id", "first_pass"]
+        {
             assert!(!holds_secret(name, "gpt-4o-mini"), "{name}");
         }
     }

@@ -172,7 +172,8 @@ pub(super) fn word(text: &str) -> String {
 /// The credentials in the headers and the query of a request.
 pub(super) fn credentials(headers: &HeaderMap, query: &str) -> Vec<String> {
     let values =
-        ["authorization", "x-api-key", "api-key", "x-goog-api-key"].map(|name| headers.get(name));
+        ["authorization", "x-api-key", "api-key", "x-goog-api-key", "ocp-apim-subscription-key"]
+            .map(|name| headers.get(name));
     let words = values.into_iter().filter_map(|value| value?.to_str().ok()?.rsplit(' ').next());
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let in_query = pairs.filter(|(name, _)| CREDENTIAL_PARAMETERS.contains(name));

@@ -53,6 +53,7 @@ use self::upstream::Upload;
 use crate::client::policy::NotTaped;
 use crate::client::{Host, Policy, Redaction};
 use crate::error::EvalError;
+use crate::id::Digest;
 use crate::serve::door::{Body, Purpose, http};
 use crate::serve::tally::Tally;
 
@@ -328,7 +329,15 @@ impl Run {
                 let invalid = || Refusal::invalid(format!("{SAMPLE_HEADER} must be a number"));
                 Sample::fixed(number.ok_or_else(invalid)?)
             }
-            (None, Some(samples)) if endpoint != Endpoint::TokenCount => samples.take(key.digest),
+            (None, Some(samples)) if endpoint != Endpoint::TokenCount => {
+                samples.take(match headers.get(REFRESH_HEADER).filter(|name| *name != "1") {
+                    // It counts from 0 again, so that it replaces the answers of an earlier call.
+                    Some(refresh) => {
+                        Digest::of(&[key.digest.as_bytes(), refresh.as_bytes()].concat())
+                    }
+                    None => key.digest,
+                })
+            }
             (None, _) => Sample::fixed(0),
         })
     }
