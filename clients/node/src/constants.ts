@@ -10,7 +10,7 @@ const KEY_SHAPE = /\b(sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_|AKIA|AIza)[\w-]{16
 /** A name such as `hf_wikitext_103_train_split` only begins like a key. */
 const WORDS = /^[a-z]+(?:[_-][a-z\d]{1,15})+$/;
 /** A base URL of the model proxy, which is another one in each run. Its settings are in Base64. */
-const PROXY = /http:\/\/127\.0\.0\.1:\d+\/proxy\/\w+\.([\w-]{8,})\/(?:openai\/v1|\w+)\/?/g;
+const PROXY = /http:\/\/[\w.-]+:\d+\/proxy\/\w+\.([\w-]{8,})\/(?:openai\/v1|\w+)\/?/g;
 /** A header that was made from a key which is not set. */
 const NO_KEY = /^Bearer (undefined|evalmesh-replay)?$/;
 /** A shorter secret is often a common word. */

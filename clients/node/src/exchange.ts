@@ -300,7 +300,8 @@ export class Exchange {
     } else if (this.#parent) {
       return this.#parent.modelHeaders();
     }
-    if (this.#isRefresh || this.#renews) headers.push(["x-evalmesh-refresh", "1"]);
+    const refresh = headers.length > 0 ? `${process.pid}.${this.#started}` : "1";
+    if (this.#isRefresh || this.#renews) headers.push(["x-evalmesh-refresh", refresh]);
     return headers;
   }
 
@@ -445,6 +446,9 @@ export class Exchange {
       if (types.isGeneratorObject(value)) throw new TypeError(IS_GENERATOR);
       const { json, isPortable } = encodeResult(value);
       this.question.checkResult(json);
+      // For a tool that is not cached, the variable would pass for an input.
+      const isCached = !this.#tool.isTracked || this.#trail.reads.length > 0 || this.hasChildren;
+      if (isCached && this.question.hasRepository(json)) this.#trackOwn(CHECKOUT + this.#tool.name);
       if (this.#tool.isShared && !isPortable) this.#trackOwn(JAVASCRIPT);
       return json;
     });
@@ -576,6 +580,7 @@ export class Exchange {
     const count = read.path === undefined ? 0 : 1;
     this.#openReads += count;
     if (count > 0) this.timing.beginWait(read);
+    if (this.question.mayBeOfCheckout(read.path)) this.#trackOwn(CHECKOUT + this.#tool.name);
     const outcome = this.#track(read).finally(() => {
       this.#openReads -= count;
       this.timing.endWait(read);

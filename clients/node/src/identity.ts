@@ -83,6 +83,12 @@ export class Identity {
     return { text, root: hasRoot ? this.#home.root : undefined };
   }
 
+  /** Its repository, if its clones share answers only because they are clones. */
+  get repository(): string | undefined {
+    const { identity, isMemoised } = this.#given;
+    return identity === undefined && isMemoised ? this.#home.repository : undefined;
+  }
+
   /** The other tools that its code uses. */
   namedTools(): string[] {
     return this.#code(false).named.filter((it) => it !== this.#given.name);

@@ -16,7 +16,7 @@ interface Created {
 const PROXY = /^\/proxy\/\w+\.[\w-]+\//;
 const MAY_BE_SECRET = /KEY|TOKEN|SECRET|PASS|_PWD|CREDENTIAL|AUTHORIZATION/i;
 const SECRET_PARAMETER = /API_?KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTHORIZATION/i;
-const URL_WITH_USER = /:\/\/[^/]*@|password=/i;
+const URL_WITH_USER = /:\/\/[^/]*@|(password|key)=/i;
 /** The secrets that the node was told last. */
 let told: string | undefined;
 

@@ -18,6 +18,7 @@ export class Home {
   readonly #file: string;
   readonly #package?: string;
   #root?: string;
+  #repository?: string;
   #name?: string;
 
   /** @param definer The function whose caller defines the tool. */
@@ -39,6 +40,11 @@ export class Home {
   /** The directory of the project or package, or else that of the file. */
   get root(): string {
     return (this.#root ??= above(this.#file, ".git", "package.json") ?? dirname(this.#file));
+  }
+
+  /** It is empty outside of one. */
+  get repository(): string {
+    return (this.#repository ??= above(this.#file, ".git") ?? "");
   }
 
   /** The same in all clones and worktrees of a project, and different in others. */

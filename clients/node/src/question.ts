@@ -1,6 +1,7 @@
 /** What a call asks the node, and whether a result still belongs to that question. */
 
 import { randomUUID } from "node:crypto";
+import { isAbsolute } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 
 import { withoutRoot } from "./constants.js";
@@ -145,6 +146,21 @@ export class Question {
     if (this.hasCheckout(json)) {
       throw new Error("it has the path of this checkout, and others share its key");
     }
+  }
+
+  /** Whether the same code may arrive at another path in another checkout. */
+  mayBeOfCheckout(path: unknown): boolean {
+    return typeof path === "string" && isAbsolute(path) && !!this.#tool.identity.repository;
+  }
+
+  /** Whether a result has a path in the repository, however the code has come by it. */
+  hasRepository(json: string): boolean {
+    const { repository } = this.#tool.identity;
+    if (!repository || this.#tape !== undefined) return false;
+    const parts = json.split('{"$bytes":"').slice(1);
+    const bytes = parts.map((it) => Buffer.from(it.slice(0, it.indexOf('"')), "base64"));
+    if (bytes.some((it) => it.includes(repository))) return true;
+    return withoutRoot(json.replace(/\\[nrt]/g, " "), repository).includes("\0");
   }
 
   /** Whether JSON has the path of the checkout, which was left out of the key. */

@@ -438,8 +438,8 @@ export class Walk {
     const path = [name, ...rest].join(".");
     const isMemberName = /^class\b/.test(facts.text) && facts.text.includes(`[${path}]`);
     if (!property && isMemberName) return this.#leaveOut(path);
-    const { get }: { get?: object } = property ?? {};
-    if (get && this.#isOwn(get)) return this.#function(get, { name });
+    const get: unknown = property && Reflect.get(property, "get");
+    if (typeof get === "function" && this.#isOwn(get)) return this.#function(get, { name });
     const isReplaced = typeof value === "function" && name !== "fetch" && this.#isOwn(value);
     if (isReplaced && !this.#isTaped) return this.#follow(value, rest, facts, { name });
     if (!property || value === undefined) return "";

@@ -307,6 +307,9 @@ test("clones share answers, and other projects and files do not", async () => {
   for (const file of files.slice(0, 2)) {
     const here = await load("const HERE = import.meta.url; const f = () => HERE;", { file });
     ok(String(await here()).includes(file));
+    const options = "version: 2, key: null";
+    const versioned = await load("const f = () => import.meta.url;", { options, file });
+    ok(String(await versioned()).includes(file));
   }
   match(String(await warnings()), /the path of this checkout/);
 });

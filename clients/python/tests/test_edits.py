@@ -45,6 +45,7 @@ def scaled(factor):
 # «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
 # only the loaded class shows.
 FOLLOWED = {
+    "default that a library has moved": "class A:\n b: int = «1|2»\ndel A.b" + USE,
     "dictionary of a module": "import pkg\nA = lambda: pkg.__dict__"
     + USE
     + "\n# pkg/__init__.py\nB = «1|2»",
@@ -207,6 +208,8 @@ KEPT = {
 }
 # These edits count, except on a tape.
 LOCAL = [
+    "import abc\nclass A(abc.ABC): pass\nA.register(«int|str»)" + USE,
+    "A = contextvars.ContextVar('a', default=lambda: «1|2»)" + KEYED,
     "A = 'http://127.0.0.1:1/proxy/a.aHR0cDovL2«E|I»/openai/v1'" + USE,
     "A = 'Bearer «None|sk-0123456789abcdef»'" + USE,
     "class B: b = «1|2»\nb = B()\ndef A():\n global b\n b = b" + KEYED,

@@ -1,6 +1,8 @@
 """The paths of a `Call` mean what they mean to the system."""
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -66,3 +68,24 @@ def test_a_listing_that_has_failed_tells_a_file_from_nothing():
         assert failure() == expected
         assert failure.answer().origin != "computed"
         Path("notes").touch()
+
+
+CHECKOUT = """
+import evalmesh, pathlib
+ROOT = pathlib.Path(__file__).parent
+read = evalmesh.tool(name="read")(lambda call: call.read_text(ROOT / "text"))
+url = evalmesh.tool(name="url", pure=True, version=1)(lambda: ROOT.as_uri())
+print(read(), url()[-1])
+"""
+
+
+def test_a_clone_gets_neither_the_files_nor_the_paths_of_another(node):
+    subprocess.run(["git", "init", "-q", "clone a"], check=True)
+    git = ["git", "-C", "clone a", "-c", "user.name=a", "-c", "user.email=a@example.com"]
+    subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "a"], check=True)
+    subprocess.run(["git", "clone", "-q", "clone a", "clone b"], check=True)
+    for name in "ab":
+        Path(f"clone {name}/text").write_text(name)
+        Path(f"clone {name}/app.py").write_text(CHECKOUT)
+        output = subprocess.check_output([sys.executable, f"clone {name}/app.py"], text=True)
+        assert output.split() == [name, name]

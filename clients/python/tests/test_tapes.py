@@ -67,6 +67,8 @@ def test_record_modes(pytester, monkeypatch):
     run("all", "one", True, 2)
     assert all('"two"' in text for text in tapes().values())
     run("rewrite", "one", True, 2)
+    monkeypatch.setenv("EVALMESH_TAPE_POLICY", "replay")
+    run("new_episodes", "one two", False, 0)
     assert tapes() == recorded
 
 
@@ -425,6 +427,10 @@ def test_a_tool_that_has_expired_or_was_forgotten_asks_its_model_again(data, mon
     for calls, step in enumerate(steps, 1):
         subprocess.run([PROGRAM, "tape", "--", sys.executable, "-c", source + step], check=True)
         assert len(model.requests) == calls
+    refresh = "news('b'), news.options(policy='write-only')('b')"
+    edited = source.replace("version=1", "version=2") + "assert news('b') == 'answer 5: b'"
+    for program in (source + refresh, edited):
+        subprocess.run([PROGRAM, "tape", "--", sys.executable, "-c", program], check=True)
 
 
 @pytest.mark.parametrize("form", ["url", "wide", "lines"])
@@ -459,4 +465,5 @@ def test_a_server_that_an_earlier_test_or_a_childs_variable_names(pytester, mode
     pytester.makepyfile(ask=ASK, test_it=test)
     for _ in range(2):
         pytester.runpytest_subprocess("--record-mode=once").assert_outcomes(passed=3)
+    pytester.runpytest_subprocess("-k", "later").assert_outcomes(passed=1)
     assert len(model.requests) == 2

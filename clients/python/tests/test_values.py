@@ -333,3 +333,11 @@ def test_a_result_of_another_encoder_is_a_miss():
     assert pair() == [1, 2]
     evalmesh.register_type(Pair, lambda it: it[::-1], lambda it: Pair(it[::-1]))
     assert (pair(), pair.answer().origin) == ([1, 2], "memory")
+
+
+def test_a_call_that_is_too_deep_runs_without_the_cache():
+    deep = []
+    for _ in range(150):
+        deep = [deep]
+    with pytest.warns(evalmesh.CacheWarning, match="too large"):
+        assert tool(pure=True, name="deep list")(lambda it: len(it))(deep) == 1

@@ -5,6 +5,7 @@ from what the user wrote. So it is left out by name, and all else counts. The so
 statement counts too, for the settings that a library keeps where no walk finds them.
 """
 
+import abc
 import contextlib
 import dataclasses
 import datetime
@@ -18,7 +19,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from . import _source
-from ._values import attributes, is_model
+from ._values import SCALARS, attributes, field_names, is_model
 
 if TYPE_CHECKING:
     from ._walk import Walk
@@ -60,7 +61,11 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
         # Its values are stored by position.
         texts.append(" ".join(getattr(kind, "_fields", ())))
     if walk.has_code:
-        source, settings = _source.outline(kind)
+        source, settings, constants = _source.outline(kind)
+        if not field_names(kind):
+            # A library such as msgspec has moved these defaults out of the class.
+            shown = {name for name, it in vars(kind).items() if not isinstance(it, _SLOTS)}
+            texts += [walk.values({k: v}, way) for k, v in constants.items() if k not in shown]
         if settings:
             walk.follow_globals(vars(sys.modules[kind.__module__]), settings)
         # A class that a function has made has no source to show the order of its fields.
@@ -69,6 +74,9 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
         for default in _defaults(kind):
             walk.bindings.content(default)
         own = vars(kind)
+        if "_abc_impl" in own and hasattr(abc, "_get_dump"):
+            # Which classes were registered depends on what else was imported.
+            walk.texts.local |= dict.fromkeys(sorted(repr(it()) for it in abc._get_dump(kind)[0]))
         if given := _given_types(kind):
             walk.add_scope(kind.__module__)
             walk.follow_hints(given)
@@ -156,6 +164,9 @@ def _definitions(kind: Any) -> dict[str, Any]:
         }
         found["options"] = [getattr(options, it) for it in _OF_DATACLASS]
         found["config"] = getattr(kind, "__pydantic_config__", None)
+    elif of_attrs := vars(kind).get("__attrs_attrs__"):
+        plain = (it for it in of_attrs if type(it.default) in (*SCALARS, bool, type(None)))
+        found["fields"] = {it.name: it.default for it in plain}
     elif issubclass(kind, tuple):
         found["fields"] = (getattr(kind, "_fields", ()), getattr(kind, "_field_defaults", {}))
     if issubclass(kind, enum.Enum):

@@ -14,7 +14,7 @@ _KEY_SHAPE = re.compile(
     r"\b((sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_)(?=[\w-]*?[^\W_]{16})|AKIA|AIza)[\w-]{16,}"
 )
 # A base URL of the model proxy, which is another one in each run. It has its settings in Base64.
-_PROXY = re.compile(r"http://127\.0\.0\.1:\d+/proxy/\w+\.([\w-]{8,})/(openai/v1|\w+)/?", re.ASCII)
+_PROXY = re.compile(r"http://[\w.-]+:\d+/proxy/\w+\.([\w-]{8,})/(openai/v1|\w+)/?", re.ASCII)
 # A header that was made from a key which is not set.
 _NO_KEY = re.compile("Bearer (None|evalmesh-replay)?")
 # A shorter secret is often a common word.

@@ -87,6 +87,12 @@ class Exchange(Lookup):
             await self._track_variable(_inputs.PYTHON, self._blocking)
         if self._root and _results.mentions(data, self._root):
             raise TypeError("it has the path of this checkout, and others share its key")
+        # For a tool that is not cached, the variable would pass for an input.
+        is_cached = self.request["class"] != "tracked" or self._reads or self._called
+        if is_cached and self._may_depend_on_checkout() and not self._is_taped():
+            forms = self.tool.identity.home.forms_of_checkout(with_name=bool(self._root))
+            if any(_results.mentions(data, it) for it in forms):
+                await self._track_variable(_inputs.CHECKOUT + self.tool.name, self._blocking)
         return data
 
     async def emit(self, item: Any) -> bool:

@@ -140,11 +140,12 @@ def is_variable(kind: type) -> bool:
 
 
 def present(variable: Any) -> Any:
-    """The value of a context variable."""
+    """The function or class in a context variable, or else the class of its value."""
     try:
-        return variable.get() if type(variable) is contextvars.ContextVar else None
+        value = variable.get() if type(variable) is contextvars.ContextVar else None
     except LookupError:
         return None
+    return value if issubclass(type(value), type | types.FunctionType) else type(value)
 
 
 def initializer(pool: Any) -> tuple[Any, ...] | None:

@@ -280,6 +280,10 @@ class Identity:
         package = kind.__module__.partition(".")[0]
         return "" if package in sys.stdlib_module_names else package
 
+    def closure(self) -> dict[str, Any]:
+        cells = zip(self._inner.__code__.co_freevars, self._inner.__closure__ or (), strict=True)
+        return {name: Bindings().attribute(cell, "cell_contents") for name, cell in cells}
+
     def captured(self) -> list[str]:
         """The names of the values that the function and the project's wrappers of it hold."""
         names = ["self"] * inspect.ismethod(self._function)

@@ -36,7 +36,9 @@ def setting(walk: "Walk", module: Any, chain: tuple[str, ...], way: Way) -> str 
         note_replacement(walk, name, walk.bindings.item(names, chain[0]))
     is_standard = name.partition(".")[0] in sys.stdlib_module_names
     is_setting = value is None or type(value) in (bool, *BUILT_IN)
-    is_setting |= issubclass(type(value), enum.Enum | pathlib.PurePath)
+    is_setting |= issubclass(type(value), enum.Enum)
+    if issubclass(type(value), pathlib.PurePath):
+        walk.local[name] = walk.bindings.item(names, chain[0])
     if not is_standard and not is_setting and _kinds.SETTINGS.search(chain[0]):
         is_code = inspect.isclass(value) or inspect.ismodule(value) or inspect.isroutine(value)
         if chain[0] == "get_option" or not is_code and value is not ABSENT:

@@ -228,7 +228,9 @@ class Lookup:
         """The secrets in the arguments that the node cannot tell, such as an ignored `api_key`."""
         given = self.tool.signature.bind(*self._args, **self._kwargs).arguments
         ignored = {k: v for k, v in given.items() if k not in self.tool.keyed}
-        return _models.secret_fields(dict(given)) | _models.secrets(ignored)
+        return _models.secret_fields(self.tool.identity.closure() | given) | _models.secrets(
+            ignored
+        )
 
     def _variable(self, name: str) -> str | None:
         if name == _inputs.DECIMALS:
@@ -413,6 +415,12 @@ class Lookup:
                     raise Unavailable(f"cannot replay `{self.tool.name}`: {error}") from None
                 warn_once(f"evalmesh has no node, so tools run without a cache: {error}")
                 break
+            except Error as error:
+                is_too_large = error.kind == "too_large" or "recursion limit" in str(error)
+                if not is_too_large or self._policy in ("replay", "once"):
+                    raise
+                warn_once(f"`{self.tool.name}` is not cached, since its call is too large: {error}")
+                break
             if name == "item":
                 item = self.tool.decode(data, is_item=True)
                 self._delivered.items.append(data)
@@ -451,6 +459,9 @@ class Lookup:
         return Answer(self.tool.decode(end["value"]), end["origin"], end["id"])
 
     def _track(self, read: dict[str, Any]) -> dict[str, Any] | None:
+        if os.path.isabs(read.get("path", "")) and self._may_depend_on_checkout():
+            # In another checkout, the same code may arrive at another path.
+            finish(self._track_variable(_inputs.CHECKOUT + self.tool.name, blocking=True))
         outcome: dict[str, Any] | None = finish(self._tell("read", read, blocking=True))
         if outcome is None and "path" in read:
             outcome = read_locally(self.request["dir"], read["kind"], read["path"])
@@ -458,6 +469,9 @@ class Lookup:
             self.tool.variables.add(read["name"])
         self._reads.append((read, outcome and outcome.get("value")))
         return outcome
+
+    def _may_depend_on_checkout(self) -> bool:
+        return self.is_memoised and not self.tool.is_shared and bool(self.tool.identity.home.root)
 
     def note_volatile(self) -> None:
         """The function has used something that cannot be tracked."""

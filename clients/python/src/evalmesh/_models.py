@@ -26,7 +26,7 @@ redirect: Callable[[str], str] | None = None
 
 _PROXY = re.compile(r"http://[^/]+/proxy/\w+\.[\w-]+/")
 _MAY_BE_SECRET = re.compile("KEY|TOKEN|SECRET|PASS|PWD|CREDENTIAL|AUTHORIZATION", re.IGNORECASE)
-_URL_WITH_USER = re.compile("://[^/]*@|password=", re.IGNORECASE)
+_URL_WITH_USER = re.compile("://[^/]*@|(password|key)=", re.IGNORECASE)
 _SECRET_FIELD = re.compile("(password|(^|_)pass|pwd|secret|api_?key|_token)$", re.IGNORECASE)
 _MAX_FIELDS = 100
 _CALL, _REFRESH = "x-evalmesh-call", "x-evalmesh-refresh"
@@ -120,7 +120,7 @@ def _headers_of(exchange: Any) -> dict[str, str]:
         call = to_json([exchange.tool.name, request["arguments"], sample])
         headers[_CALL] = hashlib.sha256(call.encode(errors="replace")).hexdigest()[:16]
     if _is_refresh(exchange):
-        headers[_REFRESH] = "1"
+        headers[_REFRESH] = f"{exchange.process}.{exchange.began}" if _CALL in headers else "1"
     return headers
 
 

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import functools
 import hashlib
+import json
 import os
 import pathlib
 import re
@@ -12,6 +13,7 @@ import sys
 import sysconfig
 from collections.abc import Mapping
 from typing import Any, get_args, get_origin
+from urllib.parse import quote
 
 _MARKS = (".git", "pyproject.toml", "setup.py")
 _MAIN = ("__main__", "__mp_main__")
@@ -45,6 +47,16 @@ class Home:
         if self._name is None:
             self._name = "" if is_installed(self._file) else _name_of(self._file, self.root)
         return self._name
+
+    def forms_of_checkout(self, with_name: bool) -> set[str]:
+        """How a result may have the repository's path: plain, in a URL, in JSON or in an array."""
+        text = os.path.basename(self._top) if with_name else self._top
+        wide = "\0\0\0".join(text)
+        return {text, quote(os.fsencode(text)), json.dumps(text)[1:-1], wide}
+
+    @functools.cached_property
+    def _top(self) -> str:
+        return _above(self._file, (".git",)) or self.root or self._file
 
     def has(self, module: Mapping[str, Any]) -> bool:
         """Whether the module with these globals belongs to the project."""

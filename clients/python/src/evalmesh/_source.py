@@ -73,12 +73,14 @@ class Outline(NamedTuple):
     text: str
     settings: list[tuple[str, ...]]
     """The chains that it assigns or passes to calls, as in `field(converter=clean)`."""
+    constants: dict[str, Any]
+    """The literal defaults of its fields."""
 
 
 def outline(kind: type) -> Outline:
     """It is empty if the class has no source."""
     file = _file_of(getattr(sys.modules.get(kind.__module__), "__dict__", {}))
-    return file.outline_of(kind.__qualname__) if file else Outline("", [])
+    return file.outline_of(kind.__qualname__) if file else Outline("", [], {})
 
 
 def imported_by(names: Mapping[str, Any]) -> set[str]:
@@ -136,6 +138,7 @@ class _File:
 
     def outline_of(self, qualified_name: str) -> Outline:
         parts: list[Any] = []
+        constants = {}
         for kind in self._classes.get(qualified_name, ()):
             parts += [*kind.decorator_list, *kind.bases, *kind.keywords]
             for node in kind.body:
@@ -146,6 +149,8 @@ class _File:
                 else:
                     # The loaded class shows the constant, which may be a secret.
                     parts += [it for it in ast.iter_child_nodes(node) if it is not constant]
+                    if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
+                        constants[node.target.id] = constant.value
         nodes = [inner for it in parts if type(it) is not str for inner in ast.walk(it)]
         given = [it for node in nodes if isinstance(node, ast.Call) for it in node.args]
         given += [it.value for it in nodes if isinstance(it, ast.keyword)]
@@ -157,6 +162,7 @@ class _File:
         return Outline(
             "\n".join(it if type(it) is str else self._between(it, it) for it in parts),
             sorted({chain for it in given for chain in _chains_in(it) if chain[0] not in local}),
+            constants,
         )
 
     def body_of(self, loaded: types.CodeType) -> str | None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import functools
 import json
 import os
 import re
@@ -30,8 +31,10 @@ class Server:
         """The rest of a URL that belongs to this server's API."""
         url = _canonical(url)
         path = url.removeprefix(_canonical(self.url))
-        is_of_api = path != url and path.startswith(_PATHS.get(self.provider) or _OLLAMA_PATHS)
-        return path if is_of_api else None
+        starts = _PATHS.get(self.provider) or _OLLAMA_PATHS
+        if self.provider == "azure" and re.search("/openai(/|$)", self.url):
+            starts = "/"
+        return path if path != url and path.startswith(starts) else None
 
 
 def _canonical(url: str) -> str:
@@ -141,6 +144,8 @@ class Tape:
                     is_chosen = server.provider in self._chosen
                     self._known.setdefault(public, server if is_chosen else public)
                 for url in (own.get(name, "").rstrip("/"), server.url):
+                    # The node refuses a URL with a query. Its server must not be reached directly.
+                    url = "/".join(url.split("/")[:3]) if "?" in url else url
                     if "://" in url:
                         self._known[Server(server.provider, url)] = server
                         self._sessions.named[Server(server.provider, url)] = None
@@ -200,8 +205,22 @@ class Tape:
                 self._bases.setdefault(server, session["env"][name].rstrip("/"))
             return self._bases[server]
 
+    @functools.cached_property
+    def _recorded(self) -> list[Server]:
+        """The servers on the tape. The test that has named one may not be part of this run."""
+        servers = {}
+        for line in self._path.read_bytes().splitlines() if self._path.is_file() else ():
+            with contextlib.suppress(ValueError, LookupError, TypeError):
+                entry = json.loads(line)
+                upstream, path = (entry["arguments"][it] for it in ("upstream", "path"))
+                starts = _OWN_PATHS | {"azure": "/openai/", "ollama": "/api/", "openai": ""}
+                provider = next(name for name, it in starts.items() if re.match(it, path))
+                if entry["tool"] == "model":
+                    servers[Server(provider, upstream)] = True
+        return list(servers)
+
     def redirect(self, url: str) -> str:
-        servers = [*self._known, *self._sessions.named]
+        servers = [*self._known, *self._sessions.named, *self._recorded]
         paths = {it: path for it in servers if (path := it.path_of(url))}
 
         def fit(server: Server) -> tuple[bool, int]:

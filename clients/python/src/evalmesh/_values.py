@@ -251,7 +251,8 @@ def hidden(value: Any) -> dict[str, Any]:
         state[FIELDS] = list(kind._fields)
     elif isinstance(value, tuple) and hasattr(kind, "n_sequence_fields"):
         # Some fields of a `struct_time` or `stat_result` are not among its items.
-        state["@others"] = value.__reduce__()[1][1]
+        if others := value.__reduce__()[1][1]:
+            state["@others"] = others
     elif isinstance(value, collections.OrderedDict):
         state["@order"] = list(value)
     elif isinstance(value, collections.defaultdict):

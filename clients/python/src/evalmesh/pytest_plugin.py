@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from ._door import Door
+from ._project import is_installed
 from ._tapes import PLACEHOLDER_KEY, Tape, variables
 
 # The modes of VCR, and their policies.
@@ -30,6 +31,8 @@ _KEYS = ("OPENAI_API_KEY", "ANTHROPIC_API_KEY", "AZURE_OPENAI_API_KEY", "GEMINI_
 _MAX_NAME = 120
 _TAPE = pytest.StashKey[Path]()
 _DOOR = pytest.StashKey[Door]()
+# Whether pytest runs under `evalmesh tape --policy replay`.
+_IS_IN_REPLAY = pytest.StashKey[bool]()
 # How many calls that could not be stored have failed a test.
 _FAILURES = pytest.StashKey[int]()
 # What the nodes have counted. With xdist, each worker has one.
@@ -54,7 +57,7 @@ def pytest_load_initial_conftests(
     # The value of an option that is not defined yet was taken for a path.
     paths = early_config.known_args_namespace.file_or_dir
     for option, value in itertools.pairwise(args):
-        if option == _OPTION and value in paths:
+        if option == _OPTION and value in paths and not os.path.exists(value.partition("::")[0]):
             paths.remove(value)
     try:
         yield
@@ -80,12 +83,14 @@ def _add_option(parser: pytest.Parser) -> None:
 
 
 def _mode(config: pytest.Config) -> str:
-    mode = str(config.getoption(_OWN_OPTION, None) or config.getoption(_OPTION, None))
+    shared = None if config.stash.get(_IS_IN_REPLAY, False) else config.getoption(_OPTION, None)
+    mode = str(config.getoption(_OWN_OPTION, None) or getattr(shared, "value", shared))
     # A project's own option may have other values.
     return mode if mode in _POLICIES else "none"
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.stash[_IS_IN_REPLAY] = os.environ.get("EVALMESH_TAPE_POLICY") == "replay"
     config.addinivalue_line(
         "markers",
         "tape(path=None, upstreams=None): replays the test's tool and model calls from a file",
@@ -163,7 +168,11 @@ def _instance_name(fixture: "pytest.FixtureDef[Any]", request: pytest.FixtureReq
             needed += [it for it in definition.argnames if it not in needed]
     name = ".".join([*_classes_around(request.node), fixture.argname])
     # It may override others of its name.
-    namesakes = list(test._fixtureinfo.name2fixturedefs.get(fixture.argname, ()))
+    namesakes = [
+        it
+        for it in test._fixtureinfo.name2fixturedefs.get(fixture.argname, ())
+        if it.scope == fixture.scope and not is_installed(inspect.getfile(inspect.unwrap(it.func)))
+    ]
     name += "+" * (namesakes.index(fixture) if fixture in namesakes else 0)
     given = test.callspec.params if hasattr(test, "callspec") else {}
     for it in sorted(given.keys() & needed):
