@@ -206,7 +206,8 @@ fn secrets_in(name: &str, value: &str) -> Vec<String> {
         |it: &str| percent_encoding::percent_decode_str(it).decode_utf8_lossy().into_owned();
     let mut found: Vec<_> = inside.iter().flat_map(|it| [decode(it), it.to_string()]).collect();
     let is_secret = holds_secret(name, value);
-    if Redaction::is_credential(name.trim_end_matches('S')) && !json.is_object() && is_secret {
+    // The parts of a `CACHE_KEY` are data.
+    if is_secret && !json.is_object() && Redaction::default().is_secret_name(name) {
         found.extend(value.split(',').map(|it| it.trim().to_owned()));
     }
     // `postgres://inventory:inventory@db` has a word of the project.
@@ -244,8 +245,8 @@ fn holds_secret(name: &str, value: &str) -> bool {
         return has_digit(value);
     }
     // Neither `PWD` nor `first_pass` has a password.
-    let may_be_short_form =
-        if is_variable { !start.is_empty() } else { ["", "DB", "SMTP"].contains(&start) };
+    let is_stage = ["FIRST", "SECOND", "THIRD", "LAST", "FINAL", "NEXT"].contains(&start);
+    let may_be_short_form = if start.is_empty() { !is_variable } else { !is_stage };
     let has_name = Redaction::is_credential(name.trim_end_matches('S'))
         || (may_be_short_form && ["PASS", "PWD"].contains(&last))
         || (VARIANTS.contains(&last) && Redaction::is_credential(start))

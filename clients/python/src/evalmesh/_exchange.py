@@ -91,7 +91,7 @@ class Exchange(Lookup):
         is_cached = self.request["class"] != "tracked" or self._reads or self._called
         if is_cached and self._may_depend_on_checkout() and not self._is_taped():
             forms = self.tool.identity.home.forms_of_checkout(with_name=bool(self._root))
-            if any(_results.mentions(data, it) for it in forms):
+            if any(_results.mentions(data, it, is_whole=True) for it in forms):
                 await self._track_variable(_inputs.CHECKOUT + self.tool.name, self._blocking)
         return data
 

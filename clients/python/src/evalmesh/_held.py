@@ -140,12 +140,12 @@ def is_variable(kind: type) -> bool:
 
 
 def present(variable: Any) -> Any:
-    """The function or class in a context variable, or else the class of its value."""
+    """The value of a context variable, if that can hold code."""
     try:
         value = variable.get() if type(variable) is contextvars.ContextVar else None
     except LookupError:
         return None
-    return value if issubclass(type(value), type | types.FunctionType) else type(value)
+    return None if type(value) in (str, int, float, bool) else value
 
 
 def initializer(pool: Any) -> tuple[Any, ...] | None:

@@ -38,6 +38,8 @@ def setting(walk: "Walk", module: Any, chain: tuple[str, ...], way: Way) -> str 
     is_setting = value is None or type(value) in (bool, *BUILT_IN)
     is_setting |= issubclass(type(value), enum.Enum)
     if issubclass(type(value), pathlib.PurePath):
+        # An absolute one is another on each machine.
+        is_setting = not value.is_absolute()
         walk.local[name] = walk.bindings.item(names, chain[0])
     if not is_standard and not is_setting and _kinds.SETTINGS.search(chain[0]):
         is_code = inspect.isclass(value) or inspect.ismodule(value) or inspect.isroutine(value)

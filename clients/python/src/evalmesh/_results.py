@@ -11,6 +11,8 @@ import contextlib
 import dataclasses
 import datetime
 import enum
+import os
+import re
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
@@ -166,10 +168,13 @@ def difference(value: Any, copy: Any) -> str | None:
     return next(filter(None, (difference(*pair) for pair in pairs)), None)
 
 
-def mentions(data: Any, text: str) -> bool:
+def mentions(data: Any, text: str, is_whole: bool = False) -> bool:
+    """With `is_whole`, it does not count at the start of a longer word."""
     if isinstance(data, dict | list):
         items = [*data, *data.values()] if isinstance(data, dict) else data
-        return any(mentions(item, text) for item in items)
-    return (
-        text.encode() in data if isinstance(data, bytes) else isinstance(data, str) and text in data
-    )
+        return any(mentions(item, text, is_whole) for item in items)
+    if isinstance(data, bytes):
+        return os.fsencode(text) in data
+    if not isinstance(data, str) or text not in data:
+        return False
+    return not is_whole or bool(re.search(re.escape(text) + "(?![a-z])", data))

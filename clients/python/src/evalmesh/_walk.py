@@ -555,8 +555,8 @@ class Walk:
         if _held.is_machinery(kind):
             if _held.is_variable(kind) and not way.by_content:
                 self.leave_out(way)
-                self.state.append(code := _held.present(value))
-                self.bindings.check(lambda: _held.present(value) is code)
+                self.state.append(held := _held.present(value))
+                self.bindings.check(lambda: _held.present(value) is held)
             start = _held.initializer(value)
             return self._value(start, way) if start else "harmless"
         if kind is re.Pattern:

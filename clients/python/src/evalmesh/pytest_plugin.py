@@ -173,7 +173,10 @@ def _instance_name(fixture: "pytest.FixtureDef[Any]", request: pytest.FixtureReq
         for it in test._fixtureinfo.name2fixturedefs.get(fixture.argname, ())
         if it.scope == fixture.scope and not is_installed(inspect.getfile(inspect.unwrap(it.func)))
     ]
-    name += "+" * (namesakes.index(fixture) if fixture in namesakes else 0)
+    if fixture in namesakes:
+        name += "+" * namesakes.index(fixture)
+    elif namesakes:
+        name += "-"
     given = test.callspec.params if hasattr(test, "callspec") else {}
     for it in sorted(given.keys() & needed):
         is_plain = isinstance(given[it], str | int | float) and not os.path.isabs(str(given[it]))
