@@ -247,11 +247,12 @@ fn holds_secret(name: &str, value: &str) -> bool {
     // Neither `PWD` nor `first_pass` has a password.
     let is_stage = ["FIRST", "SECOND", "THIRD", "LAST", "FINAL", "NEXT"].contains(&start);
     let may_be_short_form = if start.is_empty() { !is_variable } else { !is_stage };
+    // `TOKEN_ADDRESS` has data, unlike `API_KEY_OF_ADA`.
+    let has_sure_word = ["API_KEY_", "PASSWORD_"].iter().any(|it| name.contains(it));
     let has_name = Redaction::is_credential(name.trim_end_matches('S'))
         || (may_be_short_form && ["PASS", "PWD"].contains(&last))
         || (VARIANTS.contains(&last) && Redaction::is_credential(start))
-        // `TOKEN_ADDRESS` has data, unlike `API_KEY_OF_ADA`.
-        || (is_variable && !is_setting(name) && ["API_KEY_", "PASSWORD_"].iter().any(|it| name.contains(it)));
+        || (is_variable && !is_setting(name) && has_sure_word);
     let is_place = value.starts_with(['/', '.', '~']) || value.contains("://");
     has_name && has_digit(value) && !is_place && !value.contains(' ')
 }
