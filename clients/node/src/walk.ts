@@ -62,6 +62,8 @@ export const tools = new WeakMap<object, { name: string; label: () => string; fo
 const MAX_VALUES = 2000;
 /** How many functions of a library may lie between a wrapper and the function that it wraps. */
 const MAX_WRAPPERS = 3;
+/** How many may be composed to one that the code names, as in a long pipeline. */
+const MAX_COMPOSED = 64;
 const OF_TOOL = ["options", "sample", "forget", "answer"];
 const INPUTS_OF_PROCESS = ["env", "argv", "cwd"];
 const READS_INPUTS = new Map<unknown, string>([
@@ -215,7 +217,7 @@ export class Walk {
     if (input) return this.#leaveOut(input);
     if (isNative(this.#facts(value).text)) return this.#later(value, () => this.#bound(value, way));
     if (!this.#libraryOf(value)) return this.#later(value, () => this.#code(value, way));
-    const wrapped = () => this.#wrapped(value, way, MAX_WRAPPERS).join();
+    const wrapped = () => this.#wrapped(value, way, new Set()).join();
     const describe = () => `${this.#label(value)}(${wrapped()})${this.#notes(value, way)}`;
     return this.#later(value, describe);
   }
@@ -285,14 +287,15 @@ export class Walk {
   }
 
   /** Describes the functions that one of a library was given. Its other settings are left out. */
-  #wrapped(wrapper: object, way: Way, levels: number): string[] {
-    if (levels === 0) return [];
+  #wrapped(wrapper: object, way: Way, seen: Set<object>): string[] {
+    if (seen.has(wrapper)) return [];
+    if (seen.add(wrapper).size > MAX_COMPOSED) return [this.#leaveOut(way.name)];
     const facts = this.#facts(wrapper);
     return this.#given(wrapper).flatMap(([name, value]) => {
       if (typeof value === "function") {
         const isWrapper = !this.#isOwn(value) && !isNative(this.#facts(value).text);
         if (!isWrapper) return this.#function(value, way);
-        return [this.#label(value), ...this.#wrapped(value, way, levels - 1)];
+        return [this.#label(value), ...this.#wrapped(value, way, seen)];
       }
       this.#leaveOut(`the settings of ${way.name}`);
 

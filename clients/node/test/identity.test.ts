@@ -34,6 +34,7 @@ async function isHit(made: Tool<[], unknown> | Promise<Tool<[], unknown>>): Prom
 
 // `USED` and `UNUSED` are the places of edits. `f` returns `USED`.
 const PROGRAMS = [
+  `import { wrap } from "library"; const f = wrap(wrap(wrap(wrap(wrap(() => USED)))));`,
   `import { promisify } from "node:util"; const o = { n: USED, a(done) { done(null, this.n); } };
    o.b = promisify(o.a); const f = () => o.b();`,
   `Object.defineProperty(globalThis, "GOT", { get: () => USED, configurable: true });

@@ -45,6 +45,7 @@ def scaled(factor):
 # «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
 # only the loaded class shows.
 FOLLOWED = {
+    "helper of a moved field": "def c(): return «1|2»\nclass A: b = c()\ndel A.b" + USE,
     "default that a library has moved": "class A:\n b: int = «1|2»\ndel A.b" + USE,
     "dictionary of a module": "import pkg\nA = lambda: pkg.__dict__"
     + USE
@@ -223,6 +224,7 @@ LOCAL = [
     ),
 ]
 WARNED = [
+    ("C", "C = [1]\nclass A: b = C[0]\ndel A.b" + USE),
     ("pickle.loads", "import pickle\ndef A(a): return pickle.loads(a)" + USE),
     ("library.options", "library.options = library.Step(1)\nA = lambda: library.options.a" + USE),
     ("B", "B = {}\nclass C:\n def c(self): return B\ndef A(c: C): A.__annotations__" + USE),

@@ -341,3 +341,16 @@ def test_a_call_that_is_too_deep_runs_without_the_cache():
         deep = [deep]
     with pytest.warns(evalmesh.CacheWarning, match="too large"):
         assert tool(pure=True, name="deep list")(lambda it: len(it))(deep) == 1
+
+
+class FirstValues(dict):
+    def __iter__(self):
+        return super().__iter__()
+
+    def __getitem__(self, name):
+        return super().__getitem__(name)[0]
+
+
+def test_what_a_dictionary_holds_counts_although_it_shows_less():
+    last = tool(pure=True, name="last value")(lambda it: it.get("a")[-1])
+    assert [last(FirstValues(a=[1, it])) for it in (2, 3)] == [2, 3]

@@ -61,11 +61,10 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
         # Its values are stored by position.
         texts.append(" ".join(getattr(kind, "_fields", ())))
     if walk.has_code:
-        source, settings, constants = _source.outline(kind)
-        if not field_names(kind):
-            # A library such as msgspec has moved these defaults out of the class.
-            shown = {name for name, it in vars(kind).items() if not isinstance(it, _SLOTS)}
-            texts += [walk.values({k: v}, way) for k, v in constants.items() if k not in shown]
+        outline = _source.outline(kind)
+        source, settings = outline.text, outline.settings
+        if not field_names(kind) and not issubclass(kind, enum.Enum):
+            texts += _moved_fields(walk, kind, outline, way)
         if settings:
             walk.follow_globals(vars(sys.modules[kind.__module__]), settings)
         # A class that a function has made has no source to show the order of its fields.
@@ -88,6 +87,19 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
                 place = dataclasses.replace(way, is_quiet=is_derived)
                 texts.append(walk.class_attribute(kind, name, place))
     return str([it for it in texts if it])
+
+
+def _moved_fields(walk: "Walk", kind: type, outline: _source.Outline, way: "Way") -> list[str]:
+    """What a library such as attrs or msgspec has taken out of the class."""
+    shown = {name for name, it in vars(kind).items() if not isinstance(it, _SLOTS)}
+    texts = [walk.values({k: v}, way) for k, v in outline.constants.items() if k not in shown]
+    for name, chains in outline.fields.items():
+        if name not in shown:
+            texts += [walk.variable(vars(sys.modules[kind.__module__]), it, way) for it in chains]
+    has_fields = any(hasattr(kind, it) for it in ("__attrs_attrs__", "__struct_fields__"))
+    if has_fields and (not outline.text or "<locals>" in kind.__qualname__):
+        walk.leave_out(way.to(f"the fields of {way.name}"))
+    return texts
 
 
 def _given_types(kind: type) -> tuple[Any, ...]:

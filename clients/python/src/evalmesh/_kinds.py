@@ -46,7 +46,14 @@ DYNAMIC_IN_MODULES = {
 SETTINGS = re.compile("(option|setting|config|params|flags|default|url|mode)s?$", re.IGNORECASE)
 READ_ANNOTATIONS = {"get_type_hints", "get_annotations", "__annotations__", "annotation"}
 # The settings of these packages' wrappers do not change a result.
-NEUTRAL_PACKAGES = {"tenacity", "backoff", "stamina", "cachetools", *sys.stdlib_module_names}
+NEUTRAL_PACKAGES = {
+    "tenacity",
+    "backoff",
+    "stamina",
+    "cachetools",
+    "joblib",
+    *sys.stdlib_module_names,
+}
 # In the expressions that pandas takes in these methods, `@name` is a variable.
 _TAKE_EXPRESSIONS = {"query", "eval", "evaluate"}
 # In those of `pandas.eval` and `numexpr.evaluate`, any name is one.
@@ -119,8 +126,16 @@ def is_hint(kind: type) -> bool:
 def is_generated_model(kind: type) -> bool:
     """Whether a library may have made it from the project's code, as the schema of a function."""
     names = getattr(sys.modules.get(kind.__module__), "__dict__", {})
-    is_plain = "__pydantic_fields__" in vars(kind) and kind.__qualname__.isidentifier()
+    has_fields = "__pydantic_fields__" in vars(kind) or "__fields__" in vars(kind)
+    is_plain = has_fields and kind.__qualname__.isidentifier()
     return is_plain and names.get(kind.__name__) is not kind
+
+
+def wrapped_by(value: Any) -> Any:
+    try:
+        return inspect.getattr_static(value, "__wrapped__", None)
+    except TypeError:  # a proxy that passes for a class
+        return getattr(value, "__wrapped__", None)
 
 
 def is_mock(value: Any) -> bool:

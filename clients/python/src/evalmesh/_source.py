@@ -75,12 +75,14 @@ class Outline(NamedTuple):
     """The chains that it assigns or passes to calls, as in `field(converter=clean)`."""
     constants: dict[str, Any]
     """The literal defaults of its fields."""
+    fields: dict[str, list[tuple[str, ...]]]
+    """All chains in the value of each assignment, also those that it calls."""
 
 
 def outline(kind: type) -> Outline:
     """It is empty if the class has no source."""
     file = _file_of(getattr(sys.modules.get(kind.__module__), "__dict__", {}))
-    return file.outline_of(kind.__qualname__) if file else Outline("", [], {})
+    return file.outline_of(kind.__qualname__) if file else Outline("", [], {}, {})
 
 
 def imported_by(names: Mapping[str, Any]) -> set[str]:
@@ -138,7 +140,7 @@ class _File:
 
     def outline_of(self, qualified_name: str) -> Outline:
         parts: list[Any] = []
-        constants = {}
+        constants: dict[str, Any] = {}
         for kind in self._classes.get(qualified_name, ()):
             parts += [*kind.decorator_list, *kind.bases, *kind.keywords]
             for node in kind.body:
@@ -149,8 +151,7 @@ class _File:
                 else:
                     # The loaded class shows the constant, which may be a secret.
                     parts += [it for it in ast.iter_child_nodes(node) if it is not constant]
-                    if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
-                        constants[node.target.id] = constant.value
+                    constants |= dict.fromkeys(_targets(node), constant.value)
         nodes = [inner for it in parts if type(it) is not str for inner in ast.walk(it)]
         given = [it for node in nodes if isinstance(node, ast.Call) for it in node.args]
         given += [it.value for it in nodes if isinstance(it, ast.keyword)]
@@ -163,6 +164,11 @@ class _File:
             "\n".join(it if type(it) is str else self._between(it, it) for it in parts),
             sorted({chain for it in given for chain in _chains_in(it) if chain[0] not in local}),
             constants,
+            {
+                name: sorted({it for it in _chains_in(node.value) if it[0] not in local})
+                for node in parts
+                for name in _targets(node)
+            },
         )
 
     def body_of(self, loaded: types.CodeType) -> str | None:
@@ -188,6 +194,14 @@ class _File:
         lines[-1] = lines[-1][: last.end_col_offset]
         lines[0] = lines[0][first.col_offset :]
         return b"".join(lines).decode(errors="backslashreplace")
+
+
+def _targets(node: Any) -> list[str]:
+    """The variables that a statement assigns."""
+    if not isinstance(node, ast.Assign | ast.AnnAssign) or not node.value:
+        return []
+    targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+    return [it.id for it in targets if isinstance(it, ast.Name)]
 
 
 def _chains_in(node: ast.AST) -> Iterator[tuple[str, ...]]:

@@ -240,6 +240,11 @@ def hidden(value: Any) -> dict[str, Any]:
         state[ARGS] = value.args
     if isinstance(value, BUILT_IN) and dataclasses.is_dataclass(kind) and _built_in(value):
         state["@items"] = _built_in(value)
+    if issubclass(kind, dict) and not _codecs.of(kind):
+        # Its own methods may show less than it holds, as those of a `MultiDict` do.
+        held, shown = dict(dict.items(value)), dict(value)
+        if any(name not in shown or shown[name] is not it for name, it in held.items()):
+            state["@held"] = held
     if isinstance(value, datetime.datetime | datetime.time):
         if not _is_only_an_offset(value.tzinfo):
             state["@zone"] = value.tzinfo

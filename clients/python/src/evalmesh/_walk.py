@@ -175,7 +175,7 @@ class Walk:
     def follow_globals(self, names: dict[str, Any], chains: list[tuple[str, ...]]) -> None:
         """Adds variables to the key, without warnings."""
         self._follow_last(
-            lambda: str([*filter(None, (self._global(names, it, Way("")) for it in chains))])
+            lambda: str([*filter(None, (self.variable(names, it, Way("")) for it in chains))])
         )
 
     def follow_hints(self, hints: Iterable[Any]) -> None:
@@ -197,7 +197,7 @@ class Walk:
 
     def _in_hints(self, texts: Iterable[str], names: dict[str, Any]) -> str:
         chains = {chain for text in texts for chain in _kinds.in_hint(text, names)}
-        return "".join(self._global(names, it, Way("")) for it in sorted(chains))
+        return "".join(self.variable(names, it, Way("")) for it in sorted(chains))
 
     def follow_code_in(self, value: Any) -> None:
         """For a value that is left out. It adds nothing if its code is reached in another way."""
@@ -305,7 +305,7 @@ class Walk:
             # The code may go through the module in the order of its definitions.
             counted = [it for it in list(names) if it in present and it not in optional]
             counted += sorted(optional & self.mentioned)
-            texts = [self._global(names, (it,), Way("")) for it in counted]
+            texts = [self.variable(names, (it,), Way("")) for it in counted]
             if doc := self.bindings.item(names, "__doc__"):
                 texts.append(self.texts.describe(_classes.docstring(doc)))
             return str([*filter(None, texts)])
@@ -345,10 +345,13 @@ class Walk:
             if way.by_content:
                 self.bindings.content(bound)
             return f"{value.__name__} of {self._value(bound, way)}"
-        wrapped = inspect.getattr_static(value, "__wrapped__", None)
+        wrapped = _kinds.wrapped_by(value)
         if callable(wrapped) and not self.home.has_class(kind):
             if kind.__name__ == "_lru_cache_wrapper" and _decorators.is_own(self, wrapped):
                 self.caches[value] = None
+            if issubclass(kind, dict):
+                # A table of overloads.
+                self.follow_code_in(value)
             held = getattr(value, "__dict__", {})
             settings = (
                 _decorators.settings(self, _kinds.module_name(kind), held, way)
@@ -427,7 +430,7 @@ class Walk:
         texts = [_source.text(code, names)]
         chains = uses.globals | _kinds.in_expressions(uses, names)
         was_quiet, self.is_quiet = self.is_quiet, not self._warns_of_code
-        texts += [self._global(names, chain, way) for chain in sorted(chains)]
+        texts += [self.variable(names, chain, way) for chain in sorted(chains)]
         self.is_quiet = was_quiet
         texts += [self._captured(cells[it[0]], it, has_key) for it in sorted(uses.captured)]
         if "__wrapped__" in vars(function):
@@ -466,7 +469,7 @@ class Walk:
         added = [it for it in names if not _kinds.OF_FUNCTIONS.fullmatch(it)]
         return self.values({it: self.bindings.item(vars(function), it) for it in added}, way)
 
-    def _global(self, names: dict[str, Any], chain: tuple[str, ...], way: Way) -> str:
+    def variable(self, names: dict[str, Any], chain: tuple[str, ...], way: Way) -> str:
         name, way = chain[0], way.to(chain[0])
         if name == "__annotations__":
             return ""  # the body of a class reads its own
@@ -506,7 +509,7 @@ class Walk:
                 return self._module(value, way) + self._class(type(value), way)
             if chain[0] == "__name__":
                 return str(value.__name__)
-            return self._global(vars(value), chain, way)
+            return self.variable(vars(value), chain, way)
         _libraries.warn_of_dynamic(self, ".".join((value.__name__, *chain)))
         setting = _libraries.setting(self, value, chain, way) if self.has_code else None
         return setting or f"module {value.__name__}"
@@ -535,7 +538,7 @@ class Walk:
         except Exception:  # noqa: BLE001 (the function may never get there)
             return self.leave_out(way.to(module))
         if taken:
-            return str([self._global(vars(imported), (name,), way) for name in taken])
+            return str([self.variable(vars(imported), (name,), way) for name in taken])
         steps = module.split(".")
         modules = [sys.modules[".".join(steps[: end + 1])] for end in range(len(steps))]
         return str([self.value(it, way) for it in modules])
@@ -587,7 +590,7 @@ class Walk:
         if _classes.is_no_default(value) or way.by_content and _classes.is_marker(value):
             return f"{name}?"
         self.follow_code_in(value)
-        wrapped = inspect.getattr_static(value, "__wrapped__", None)
+        wrapped = _kinds.wrapped_by(value)
         if callable(wrapped):
             name += _decorators.arguments(self, value, way)
         return name + (self._value(wrapped, way) if callable(wrapped) else "") + self.leave_out(way)
