@@ -8,7 +8,7 @@ import { messageOf, warnOnce } from "./errors.js";
 import { Identity } from "./identity.js";
 import { normal } from "./paths.js";
 import { Home } from "./project.js";
-import { type Plain, encodePlain, wrap } from "./values.js";
+import { type Plain, encodePlain, inline, wrap } from "./values.js";
 import { Registry, type Variant, defining } from "./variants.js";
 
 export type Policy = "normal" | "read-only" | "write-only" | "disabled" | "replay" | "once";
@@ -131,7 +131,7 @@ export function define(
     isObserved: classes[0] === "observed",
     isTracked: classes.length === 0,
     isShared: hasVersion && options.identity !== undefined,
-    key: key === undefined || key === null ? key : encodePlain(key),
+    key: key === undefined || key === null ? key : inline(encodePlain(key)),
     mutableKey: typeof key === "object" && key !== null ? key : undefined,
     identity: new Identity(toolFunction, given, new Home(definer)),
     fields: JSON.stringify(fixed).slice(1, -1),
@@ -219,7 +219,7 @@ function presentKey({ name, key, mutableKey, isShared }: Definition): Plain | nu
   if (!mutableKey) return key;
   let present: Plain;
   try {
-    present = encodePlain(mutableKey);
+    present = inline(encodePlain(mutableKey));
   } catch (error) {
     const message = `the key of \`${name}\` is no longer a value: ${messageOf(error)}`;
     throw new TypeError(message, { cause: error });

@@ -1,8 +1,7 @@
 /** Writes requests and reads server-sent events, whose long bytes travel as attachments. */
 
-import { tagBytes } from "./values.js";
+import { type Attached, MIN_ATTACHED_BYTES, tagBytes } from "./values.js";
 
-const MIN_ATTACHED_BYTES = 65_536;
 const LINE_FEED = 10;
 
 export interface Event {
@@ -10,14 +9,8 @@ export interface Event {
   data: unknown;
 }
 
-/** JSON, and the bytes that follow it. The response to such a body may have attachments too. */
-export interface AttachedBody {
-  json: string;
-  attachments: Uint8Array[];
-}
-
 /** Encodes a request of plain objects, arrays and `Uint8Array`s. Attached bytes are not copied. */
-export function attach(request: object, minBytes = MIN_ATTACHED_BYTES): AttachedBody {
+export function attach(request: object, minBytes = MIN_ATTACHED_BYTES): Attached {
   const attachments: Uint8Array[] = [];
   const json = JSON.stringify(
     replace(request, (value) => {
@@ -47,10 +40,16 @@ export async function* readEvents(body: AsyncIterable<Buffer>): AsyncGenerator<E
       await reader.line(); // the empty one that ends the event
       const buffers: Buffer[] = [];
       for (const length of lengths) buffers.push(await reader.bytes(length));
-      data = replace(data, (it) => ("$attached" in it ? buffers[Number(it.$attached)] : undefined));
+      data = replace(data, (it) => attachmentFor(it, buffers));
     }
     yield { name, data };
   }
+}
+
+function attachmentFor(tag: object, buffers: Buffer[]): Buffer | string | undefined {
+  if (Object.keys(tag).length !== 1) return undefined;
+  if ("$attached_text" in tag) return buffers[Number(tag.$attached_text)]?.toString();
+  return "$attached" in tag ? buffers[Number(tag.$attached)] : undefined;
 }
 
 /** A copy in which the objects for which `by` returns something are replaced with that. */

@@ -28,14 +28,14 @@ import {
   warnIfLate,
   warnOfFormer,
 } from "./nested.js";
-import { type Address, type Event, type Response, post, postTo } from "./node.js";
+import { type Address, type Body, type Event, type Response, post, postTo } from "./node.js";
 import { Pauses, now } from "./pauses.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
 import { Strays, forgetCause, noteOutcome, warnOfStray } from "./strays.js";
 import { DOUBT, Timing, unwatched, warnOfTimer, watchTimers } from "./timeouts.js";
 import { Trail } from "./trail.js";
-import { decode, encodeResult } from "./values.js";
+import { type Attached, decode, encodeResult, inline } from "./values.js";
 import { type Run, current, spoilOtherCopies } from "./variants.js";
 
 /** An item of a cached stream. */
@@ -130,8 +130,12 @@ export class Exchange {
     const { derivedDir } = inner.#tool;
     // The path of the checkout is not in this tool's key.
     if (this.question.hasCheckout(inner.question.arguments + JSON.stringify(derivedDir ?? null))) {
-      this.#trackOwn(CHECKOUT + this.#tool.name);
+      this.#keepToCheckout();
     }
+  }
+
+  #keepToCheckout(): void {
+    this.#trackOwn(CHECKOUT + this.#tool.name);
   }
 
   /** Tracks one of the client's own variables. */
@@ -245,13 +249,19 @@ export class Exchange {
     } catch (error) {
       const wasConnected = this.#response !== undefined;
       this.#hangUp();
+      const mayRun = this.question.policy !== "replay" && this.question.policy !== "once";
+      if (mayRun && hasKind(error, "too_large")) {
+        const why = messageOf(error);
+        warnOnce(`\`${this.#tool.name}\` is not cached, since its call is too large: ${why}`);
+        return undefined;
+      }
       if (!hasKind(error, "unavailable")) throw error;
       this.delivered.rewind();
       if (retries > 0 && wasConnected && !(error instanceof Unresponsive)) {
         if (this.#isPaid) await setTimeout(HEAD_START_MILLIS);
         return this.#lookUp(retries - 1);
       }
-      if (this.question.policy === "replay" || this.question.policy === "once") {
+      if (!mayRun) {
         const message = `cannot replay \`${this.#tool.name}\`: ${messageOf(error)}`;
         throw new EvalmeshError("unavailable", message);
       }
@@ -307,8 +317,9 @@ export class Exchange {
 
   /** Records an item. Returns a function that makes a copy of it as it is now. */
   async emit(item: unknown): Promise<() => unknown> {
-    const json = this.#encode(item);
-    if (json === undefined) return () => item;
+    const encoded = this.#encode(item);
+    if (!encoded) return () => item;
+    const { json } = inline(encoded);
     this.#trail.items.push(json);
     // The inputs of an item decide who may see it.
     await this.#told;
@@ -354,8 +365,8 @@ export class Exchange {
     });
     // A generator without a result ends with `null` in other languages.
     const { name, isShared, isStream, isTracked } = this.#tool;
-    const json = this.#encode(isShared && isStream ? (value ?? null) : value);
-    if (json === undefined) return this.answer;
+    const result = this.#encode(isShared && isStream ? (value ?? null) : value);
+    if (!result) return this.answer;
     this.#checkModules();
     const hasInputs = this.#trail.reads.some(([read]) => !isOfModule(read.name));
     if (isTracked && !hasInputs && !this.hasChildren) {
@@ -366,13 +377,13 @@ export class Exchange {
       );
     }
     try {
-      const end = await this.#record(json);
+      const end = await this.#record(result);
       if (end?.not_taped) warnOnce(`a call of \`${name}\` is not on the tape: ${end.not_taped}`);
       if (end?.origin === "computed" && !this.#isLost) {
         this.answer.id = end.id;
       } else if (end && !isStream) {
         this.answer = answerOf(name, end);
-      } else if (end && this.#trail.isSameAs(this.delivered.others, end, json)) {
+      } else if (end && this.#trail.isSameAs(this.delivered.others, end, result)) {
         this.answer.id = end.id;
       } else if (end && this.delivered.others) {
         warnOnce(`the items of \`${name}\` are not cached: another run was recorded first`);
@@ -440,17 +451,17 @@ export class Exchange {
     warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${messageOf(reason)}`);
   }
 
-  /** The JSON of a result or item, if it is to be recorded. */
-  #encode(value: unknown): string | undefined {
+  /** A result or item, if it is to be recorded. */
+  #encode(value: unknown): Attached | undefined {
     return this.#ifRecorded(() => {
       if (types.isGeneratorObject(value)) throw new TypeError(IS_GENERATOR);
-      const { json, isPortable } = encodeResult(value);
-      this.question.checkResult(json);
+      const result = encodeResult(value);
+      this.question.checkResult(result.json);
       // For a tool that is not cached, the variable would pass for an input.
       const isCached = !this.#tool.isTracked || this.#trail.reads.length > 0 || this.hasChildren;
-      if (isCached && this.question.hasRepository(json)) this.#trackOwn(CHECKOUT + this.#tool.name);
-      if (this.#tool.isShared && !isPortable) this.#trackOwn(JAVASCRIPT);
-      return json;
+      if (isCached && this.question.hasRepository(result)) this.#keepToCheckout();
+      if (this.#tool.isShared && !result.isPortable) this.#trackOwn(JAVASCRIPT);
+      return result;
     });
   }
 
@@ -464,7 +475,7 @@ export class Exchange {
     }
   }
 
-  #body(isResumed = false): string {
+  #body(isResumed = false): Attached {
     const tool = this.#tool;
     const isTaped = this.isTaped;
     const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
@@ -488,7 +499,10 @@ export class Exchange {
     const repeated = { "=digest": mayRepeat ? "yes" : undefined, "=waited": waited, "=items": had };
     const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told, ...repeated };
     const started = this.#started;
-    if (outer?.isMemoised) this.#made = { request: this.question.replayed, env, started };
+    const { attachments } = this.question;
+    if (outer?.isMemoised) {
+      this.#made = { request: this.question.replayed, attachments, env, started };
+    }
     const all = {
       ...env,
       "=ticket": this.#former ? undefined : this.#ticket,
@@ -497,7 +511,7 @@ export class Exchange {
     };
     // The node passes settings on only from a caller that has its claim.
     const rest = JSON.stringify({ env: all, ...(parent ? { parent } : this.#inherited) });
-    return `{${this.#former ?? this.question.request},${rest.slice(1)}`;
+    return { json: `{${this.#former ?? this.question.request},${rest.slice(1)}`, attachments };
   }
 
   /** Those of the runs that claim their calls again, and so must not be waited for. */
@@ -580,7 +594,7 @@ export class Exchange {
     const count = read.path === undefined ? 0 : 1;
     this.#openReads += count;
     if (count > 0) this.timing.beginWait(read);
-    if (this.question.mayBeOfCheckout(read.path)) this.#trackOwn(CHECKOUT + this.#tool.name);
+    if (this.question.mayBeOfCheckout(read.path)) this.#keepToCheckout();
     const outcome = this.#track(read).finally(() => {
       this.#openReads -= count;
       this.timing.endWait(read);
@@ -644,7 +658,7 @@ export class Exchange {
   }
 
   /** Sends a request for the claim. Returns nothing if there is no claim any more. */
-  async #tell(what: string, body: string): Promise<Outcome | undefined> {
+  async #tell(what: string, body: Body): Promise<Outcome | undefined> {
     if (!this.#claim) return undefined;
     try {
       const { address, id } = this.#claim;
@@ -659,13 +673,13 @@ export class Exchange {
   }
 
   /** Tries a new node if the first one is lost. */
-  async #record(json: string): Promise<End | undefined> {
+  async #record(result: Attached): Promise<End | undefined> {
     // The function does not wait for all of them.
     for (const [, outcome] of this.#trail.reads) await outcome;
     const wasVolatile = this.#isVolatile;
     for (let retries = 0; ; retries++) {
       try {
-        return await (retries === 0 ? this.#commit(json) : this.#recordOnNextNode(json));
+        return await (retries === 0 ? this.#commit(result) : this.#recordOnNextNode(result));
       } catch (error) {
         const hasEnded = hasKind(error, "unavailable") && !(error instanceof Unresponsive);
         if (!hasEnded || !this.#response || retries === MAX_RETRIES) throw error;
@@ -675,9 +689,9 @@ export class Exchange {
     }
   }
 
-  async #recordOnNextNode(json: string): Promise<End | undefined> {
+  async #recordOnNextNode(result: Attached): Promise<End | undefined> {
     const wasVolatile = this.#isVolatile;
-    const end = await this.#askNextNode(json);
+    const end = await this.#askNextNode(result);
     this.#isLost = !this.#claim;
     if (this.#isLost) return end;
     const track = (read: Read) => this.#tell("read", JSON.stringify(read));
@@ -692,11 +706,11 @@ export class Exchange {
       warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${why}`);
     }
     for (const item of this.#trail.items) await this.#tell("items", `{"items":[${item}]}`);
-    return this.#commit(json);
+    return this.#commit(result);
   }
 
   /** Gets a claim, or else returns an answer if that can stand for this run. */
-  async #askNextNode(json: string): Promise<End | undefined> {
+  async #askNextNode(result: Attached): Promise<End | undefined> {
     [this.#response, this.#resumed] = [await this.#resumed, undefined];
     // A hit during the run may be for other files, or retracted by now.
     if (this.#response && !(await this.#end())) return undefined;
@@ -704,15 +718,16 @@ export class Exchange {
     const end = await this.#end();
     if (!end || this.#isVolatile) return undefined;
     if (!(await this.#trail.hasPresentInputs(this.#dir))) return undefined;
-    if (this.#trail.isSameAs(this.delivered.others, end, json)) return end;
+    if (this.#trail.isSameAs(this.delivered.others, end, result)) return end;
     if (!(await this.#trail.repeatCalls())) return undefined;
     // Only observations can differ for the same inputs.
     return this.#tool.isObserved ? end : undefined;
   }
 
-  async #commit(json: string): Promise<End | undefined> {
+  async #commit(result: Attached): Promise<End | undefined> {
     if (this.#isVolatile) await this.#tell("read", '{"kind":"volatile"}');
-    await this.#tell(`commit?${this.pauses.query()}`, `{"value":${json}}`);
+    const json = `{"value":${result.json}}`;
+    await this.#tell(`commit?${this.pauses.query()}`, { ...result, json });
     return this.#response && this.#end();
   }
 }

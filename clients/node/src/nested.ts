@@ -110,6 +110,7 @@ export function inherited(own: Options, { accept, strict }: Options): Options {
 export interface Made {
   /** Its request with the policy `replay`, as JSON without braces. */
   request: string;
+  attachments: Uint8Array[];
   env: Record<string, unknown>;
   started: number;
   digest?: string;
@@ -125,7 +126,8 @@ export async function repeat(
   made.env["=waited"] = (now() - made.started).toFixed();
   const rest = JSON.stringify({ env: made.env, parent: claim?.id });
   const send = claim ? postTo.bind(null, claim.address) : post;
-  const response = await send("/v1/calls", `{${made.request},${rest.slice(1)}`);
+  const json = `{${made.request},${rest.slice(1)}`;
+  const response = await send("/v1/calls", { json, attachments: made.attachments });
   let event;
   try {
     do event = await response.event();

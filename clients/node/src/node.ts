@@ -8,8 +8,9 @@ import { text } from "node:stream/consumers";
 import { fileURLToPath } from "node:url";
 
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
-import { type AttachedBody, type Event, readEvents } from "./events.js";
+import { type Event, readEvents } from "./events.js";
 import { SILENCE_MILLIS, Unresponsive, checkNotSilent, whileAlive } from "./liveness.js";
+import { type Attached, inline } from "./values.js";
 
 const START_MILLIS = 60_000;
 /** After a failed start, calls run plainly for so long before the next attempt. */
@@ -22,8 +23,14 @@ export interface Address {
   token: string;
 }
 
+interface Refusal {
+  kind?: string;
+  message?: string;
+}
+
 export type { Event };
-type Body = string | AttachedBody;
+/** The response to a body that is no string may have attachments too. */
+export type Body = string | Attached;
 
 // Idle connections do not keep the process alive.
 const agent = new Agent({ keepAlive: true, maxFreeSockets: 8 });
@@ -150,9 +157,17 @@ export async function postTo(address: Address, path: string, body: Body): Promis
   const message = await send(address, path, body);
   const response = new Response(address, message);
   if ((message.statusCode ?? 0) < 300) return response;
-  const refusal = (await response.json().catch(() => null)) as { error?: { kind?: string } } | null;
+  const refusal = (await response.json().catch(() => null)) as { error?: Refusal } | null;
+  if (typeof body !== "string" && body.attachments.length > 0 && isOfAttachments(refusal?.error)) {
+    return postTo(address, path, inline(body));
+  }
   if (refusal?.error?.kind) throw errorOf(refusal.error);
   throw new EvalmeshError("node", `${address.url}${path} has status ${message.statusCode}`);
+}
+
+/** A node of version 0.1 takes them for a part of the JSON. */
+function isOfAttachments(refusal?: Refusal): boolean {
+  return refusal?.kind === "invalid" && /trailing characters|\$attached/.test(refusal.message ?? "");
 }
 
 function send(address: Address, path: string, body: Body): Promise<IncomingMessage> {

@@ -13,7 +13,7 @@ import { warnOnce } from "./errors.js";
 import type { Exchange, Found } from "./exchange.js";
 import { now } from "./pauses.js";
 import { leaveTurnOfTimer, unwatched } from "./timeouts.js";
-import { decode, encodeResult } from "./values.js";
+import { decode, encodeResult, inline } from "./values.js";
 
 export type AnyGenerator<I = unknown, R = unknown> = AsyncGenerator<I, R> | Generator<I, R>;
 type Step = IteratorResult<unknown, unknown>;
@@ -157,7 +157,7 @@ export class Producer {
       exchange.pauses.setPaused(false);
       const { done, value } = await exchange.running(resume);
       if (!done) {
-        const encoded = (): unknown => JSON.parse(encodeResult(value).json);
+        const encoded = (): unknown => JSON.parse(inline(encodeResult(value)).json);
         const isRepeated = exchange.delivered.isRepeated(encoded);
         const copy = await exchange.emit(value);
         // Without a node, a timer of the generator would seem to wake its consumer.

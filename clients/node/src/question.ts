@@ -1,6 +1,6 @@
 /** What a call asks the node, and whether a result still belongs to that question. */
 
-import { randomUUID } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { isAbsolute } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 
@@ -9,7 +9,7 @@ import { type Definition, describe, encodeArguments, keysOf, policyOf } from "./
 import { warnOnce } from "./errors.js";
 import { namesIn } from "./facts.js";
 import type { Present } from "./identity.js";
-import type { Plain } from "./values.js";
+import { type Attached, type Plain, bytesIn } from "./values.js";
 
 /** Tells the node for which calls the policy `once` decides together. */
 const RUN = randomUUID();
@@ -27,15 +27,16 @@ export class Question {
   readonly #tape?: string;
   readonly #identity: Present;
   readonly #keys: string[];
-  /** The arguments as JSON, with the changes that the function is known to have made itself. */
-  #expected: string;
+  /** The arguments, with the changes that the function is known to have made itself. */
+  #expected: Attached;
+  #digests?: string;
 
   /** @param tape That of the tool's caller, or else its own. */
   constructor(tool: Definition, args: unknown[], dir: string, tape: string | undefined) {
     this.#tool = tool;
     this.#args = args;
     this.#encoded = encodeArguments(tool, args);
-    this.#expected = this.#encoded.json;
+    this.#expected = this.#encoded;
     this.#dir = dir;
     this.#tape = tape;
     this.#identity = tool.identity.present(tape !== undefined, false);
@@ -67,7 +68,8 @@ export class Question {
 
   /** The same for all calls that may wait for each other, as a refresh does for a run. */
   get withoutPolicy(): string {
-    return this.#with(this.#identity.text, this.#keys, { policy: undefined, tape: this.#tape });
+    const settings = { policy: undefined, tape: this.#tape };
+    return this.#with(this.#identity.text, this.#keys, settings) + this.#digestsOfAttachments();
   }
 
   /** Whether both have one key and directory, whichever answers they accept. */
@@ -84,9 +86,19 @@ export class Question {
     return this.#with(this.#identity.text, this.#keys, { policy: "replay", tape: this.#tape });
   }
 
-  /** The arguments as JSON. */
+  /** A text that tells the arguments from others. It begins with their JSON. */
   get arguments(): string {
-    return this.#encoded.json;
+    return this.#encoded.json + this.#digestsOfAttachments();
+  }
+
+  /** What follows each of its requests. */
+  get attachments(): Uint8Array[] {
+    return this.#encoded.attachments;
+  }
+
+  #digestsOfAttachments(): string {
+    const digest = (it: Uint8Array) => createHash("sha256").update(it).digest("hex");
+    return (this.#digests ??= this.attachments.map(digest).join());
   }
 
   /** The arguments with the names of their parameters, by which the node knows a password. */
@@ -121,14 +133,16 @@ export class Question {
   /** Throws if the caller may have changed the arguments. */
   checkArguments(): void {
     if (!this.#tool.isMemoised) return;
-    if (encodeArguments(this.#tool, this.#args).json !== this.#expected) {
+    const { json, attachments } = encodeArguments(this.#tool, this.#args);
+    const expected = this.#expected;
+    if (json !== expected.json || !isDeepStrictEqual(attachments, expected.attachments)) {
       throw new Error("its arguments were changed during the call; copy them before changing them");
     }
   }
 
   /** Takes the arguments as they are now. Only the function has run since they were checked. */
   acceptArguments(): void {
-    if (this.#tool.isMemoised) this.#expected = encodeArguments(this.#tool, this.#args).json;
+    if (this.#tool.isMemoised) this.#expected = encodeArguments(this.#tool, this.#args);
   }
 
   /** Throws if the key no longer stands for the code. */
@@ -154,13 +168,11 @@ export class Question {
   }
 
   /** Whether a result has a path in the repository, however the code has come by it. */
-  hasRepository(json: string): boolean {
+  hasRepository(result: Attached): boolean {
     const { repository } = this.#tool.identity;
     if (!repository || this.#tape !== undefined) return false;
-    const parts = json.split('{"$bytes":"').slice(1);
-    const bytes = parts.map((it) => Buffer.from(it.slice(0, it.indexOf('"')), "base64"));
-    if (bytes.some((it) => it.includes(repository))) return true;
-    return withoutRoot(json.replace(/\\[nrt]/g, " "), repository).includes("\0");
+    if (bytesIn(result).some((it) => it.includes(repository))) return true;
+    return withoutRoot(result.json.replace(/\\[nrt]/g, " "), repository).includes("\0");
   }
 
   /** Whether JSON has the path of the checkout, which was left out of the key. */

@@ -4,8 +4,10 @@ import { isDeepStrictEqual } from "node:util";
 
 import { type Outcome, type Read, readLocally } from "./call.js";
 import type { End } from "./end.js";
+import { attach } from "./events.js";
 import { type Made, repeat } from "./nested.js";
 import type { Address } from "./node.js";
+import { type Attached, inline } from "./values.js";
 
 export class Trail {
   readonly reads: [Read, Promise<Outcome>][] = [];
@@ -41,9 +43,9 @@ export class Trail {
     return true;
   }
 
-  /** Whether another run is known to have the items of this one, and the result `json`. */
-  isSameAs(items: unknown[] | undefined, end: End, json: string): boolean {
-    const other = JSON.stringify([items, end.value]);
-    return "value" in end && other === `[[${this.items.join()}],${json}]`;
+  /** Whether another run is known to have the items of this one, and this result. */
+  isSameAs(items: unknown[] | undefined, end: End, result: Attached): boolean {
+    const other = attach([items, end.value], Infinity).json;
+    return "value" in end && other === `[[${this.items.join()}],${inline(result).json}]`;
   }
 }

@@ -9,10 +9,16 @@ import { isDeepStrictEqual, types } from "node:util";
 const TYPE = "@js";
 const MAX_DEPTH = 120;
 const LONE_SURROGATE = /\p{Surrogate}/u;
+export const MIN_ATTACHED_BYTES = 65_536;
+
+/** JSON, and the long bytes that travel beside it. `{"$attached":0}` stands for the first. */
+export interface Attached {
+  json: string;
+  attachments: Uint8Array[];
+}
 
 /** An argument or key in the form that all languages and versions share. */
-export interface Plain {
-  json: string;
+export interface Plain extends Attached {
   /** What tells it from other values with that JSON, such as where a property is `undefined`. */
   details: string[];
   /** The names in each object with several properties, whose order the API drops. */
@@ -25,12 +31,19 @@ export interface Plain {
 export function encodePlain(value: unknown): Plain {
   const encoder = new Encoder(false);
   const json = encoder.encode(value);
-  const { details, orders, hidden } = encoder;
-  return { json, details: details.sort(), orders, hidden };
+  const { details, orders, hidden, attachments } = encoder;
+  return { json, attachments, details: details.sort(), orders, hidden };
 }
 
-export interface Result {
-  json: string;
+/** For where the API takes no attachments: in keys and items, and in version 0.1. */
+export function inline<T extends Attached>(value: T): T {
+  if (value.attachments.length === 0) return value;
+  const tags = value.attachments.map((it) => JSON.stringify(tagBytes(it)));
+  const json = value.json.replace(/\{"\$attached":(\d+)\}/g, (tag, at) => tags[Number(at)] ?? tag);
+  return { ...value, json, attachments: [] };
+}
+
+export interface Result extends Attached {
   /** Whether other languages can read it. */
   isPortable: boolean;
 }
@@ -40,10 +53,13 @@ export function encodeResult(value: unknown): Result {
   const encoder = new Encoder(true);
   const json = encoder.encode(value);
   if (encoder.hidden) throw new TypeError(`it has ${encoder.hidden}`);
-  return { json, isPortable: value !== undefined && encoder.details.length === 0 };
+  const { attachments, details } = encoder;
+  return { json, attachments, isPortable: value !== undefined && details.length === 0 };
 }
 
 class Encoder {
+  /** Copies, since the caller may change its bytes while they are sent. */
+  readonly attachments: Uint8Array[] = [];
   readonly details: string[] = [];
   readonly orders: string[][] = [];
   hidden?: string;
@@ -127,7 +143,10 @@ class Encoder {
   }
 
   #bytes(value: Uint8Array): string {
-    const json = JSON.stringify(tagBytes(value));
+    const json =
+      value.length < MIN_ATTACHED_BYTES
+        ? JSON.stringify(tagBytes(value))
+        : `{"$attached":${this.attachments.push(new Uint8Array(value)) - 1}}`;
     const type = Buffer.isBuffer(value) ? "Buffer" : "Uint8Array";
     // Listing the keys would take long.
     const hasOthers = classOf(value) === type && !isDeepStrictEqual(value, value.subarray());
@@ -188,14 +207,25 @@ function encodeNumber(value: number): string {
 }
 
 export function tagBytes(bytes: Uint8Array): { $bytes: string } {
-  return { $bytes: Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64") };
+  return { $bytes: viewOf(bytes).toString("base64") };
+}
+
+/** All byte strings of a value, short and long. */
+export function bytesIn({ json, attachments }: Attached): Buffer[] {
+  const parts = json.split('{"$bytes":"').slice(1);
+  const short = parts.map((it) => Buffer.from(it.slice(0, it.indexOf('"')), "base64"));
+  return [...short, ...attachments.map(viewOf)];
+}
+
+function viewOf(bytes: Uint8Array): Buffer {
+  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
 type Entries = [unknown, unknown][];
 
 /** The value for parsed JSON. */
 export function decode(data: unknown): unknown {
-  if (typeof data !== "object" || data === null) return data;
+  if (typeof data !== "object" || data === null || Buffer.isBuffer(data)) return data;
   if (Array.isArray(data)) return data.map(decode);
   const entries = Object.entries(data).map(([key, item]) => [key, decode(item)] as const);
   const [tag, content] = (entries.length === 1 && entries[0]) || [];

@@ -1,11 +1,13 @@
 import { deepEqual, equal, match, ok } from "node:assert/strict";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { readFileSync } from "node:fs";
+import type { ClientRequest } from "node:http";
 import { test } from "node:test";
 import { inspect } from "node:util";
 
 import { tool } from "evalmesh";
 
-import { warnings } from "./support.js";
+import { collect, warnings } from "./support.js";
 
 const SEED = 52;
 
@@ -124,4 +126,37 @@ test("a result that other languages could not read depends on the language", asy
   await lookUp();
   deepEqual(await lookUp.options({ policy: "replay" })(), { found: undefined });
   match(readFileSync("tape", "utf8"), /the caller is JavaScript/);
+});
+
+test("long bytes travel beside the JSON, and keep their types and their differences", async () => {
+  const echo = tool("echo", (_, it: unknown) => it, { pure: true });
+  const lengths = new Set<unknown>();
+  const note = (message: unknown) => {
+    lengths.add((message as { request: ClientRequest }).request.getHeader("evalmesh-attachments"));
+  };
+  subscribe("http.client.request.start", note);
+  for (const fill of [1, 2]) {
+    const long = [Buffer.alloc(70_000, fill), new Uint8Array(80_000), "\ufeffé".repeat(20_000)];
+    const value = [...long, { $attached: 0 }, { $attached: 0, $attached_text: 0 }];
+    equal((await echo.answer(value)).origin, "computed");
+    const hit = await echo.answer(value);
+    deepEqual([hit.origin, hit.value], ["memory", value]);
+  }
+  unsubscribe("http.client.request.start", note);
+  deepEqual([...lengths], ["70000,80000"]);
+});
+
+test("long bytes are keys and items too", async () => {
+  const items = function* (_: unknown, it: Buffer) {
+    yield it;
+  };
+  const made = tool("items", items, { observed: true, key: Buffer.alloc(70_000) });
+  const all = [1, 2, 1].map((fill) => Buffer.alloc(70_000, fill));
+  deepEqual((await Promise.all(all.map((it) => collect(made(it))))).flat(), all);
+});
+
+test("a call that is too large runs without the cache", async () => {
+  const size = tool("size", (_, it: Buffer) => it.length, { pure: true });
+  equal(await size(Buffer.alloc(97 << 20)), 97 << 20);
+  match(String(await warnings()), /its call is too large/);
 });
