@@ -1,9 +1,11 @@
 //! The one place that knows what a secret looks like.
 
+mod escapes;
 mod leaks;
 
 use std::ops::Range;
 
+use self::escapes::occurrences;
 pub(crate) use self::leaks::Joined;
 use self::leaks::Known;
 
@@ -112,8 +114,7 @@ impl Redaction {
     pub(crate) fn is_secret_field(&self, name: &str) -> bool {
         let lower = name.to_ascii_lowercase();
         let is_key = lower.ends_with("subscription-key")
-            || lower == "accountkey"
-            || lower == "sharedaccesskey"
+            || ["accountkey", "sharedaccesskey", "auth", "pwd"].contains(&&*lower)
             || (lower.starts_with("x-") && (lower.ends_with("-key") || lower.ends_with("-auth")));
         self.is_secret_name(name) || is_cookie(name) || is_key
     }
@@ -188,36 +189,6 @@ impl Redaction {
         let start = text.len() - value.len();
         (!is_count).then(|| start + within.start..start + within.end)
     }
-}
-
-/// Where a value is in a text, plain or escaped as in JSON or a URL.
-fn occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
-    let quoted = serde_json::Value::from(value).to_string();
-    let mut found = Vec::new();
-    let mut forms = vec![value.to_owned(), quoted[1..quoted.len() - 1].to_owned()];
-    if text.contains('%') {
-        // Encoders differ in what they leave alone.
-        forms.extend(["", "/", "!*'()"].map(|kept| percent_encoded(value, kept)));
-    }
-    if value.contains(' ') {
-        forms.push(percent_encoded(value, " ").replace(' ', "+"));
-    }
-    forms.dedup();
-    for form in &forms {
-        found.extend(text.match_indices(form).map(|(start, _)| start..start + form.len()));
-    }
-    found
-}
-
-fn percent_encoded(value: &str, kept: &str) -> String {
-    let encode = |byte: u8| {
-        if is_word(byte) || b".~".contains(&byte) || kept.as_bytes().contains(&byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    value.bytes().map(encode).collect()
 }
 
 fn is_cookie(name: &str) -> bool {

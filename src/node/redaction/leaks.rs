@@ -149,7 +149,8 @@ impl Redaction {
                     if is_cookie(name) {
                         let header = self.value_after(text, word).map_or("", |it| &text[it]);
                         found.extend(session_cookies(header).map(Cow::from));
-                    } else if ["Bearer", "AccountKey"].contains(&name) || Self::is_credential(name)
+                    } else if ["Bearer", "AccountKey", "Pwd"].contains(&name)
+                        || Self::is_credential(name)
                     {
                         let value = self.value_after(text, word).map(|value| &text[value]);
                         let value = value.map(|it| it.trim_end_matches(['.', ';', ')']));

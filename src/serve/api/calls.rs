@@ -59,8 +59,6 @@ const ITEMS: &str = "=items";
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
 /// needs the header: it then knows that it was waiting for another one if this node ends.
 const HEADER_DELAY: Duration = Duration::from_millis(50);
-/// So many bytes of attachments are copied into that piece, since chunks cost a client more.
-const MAX_JOINED: usize = 256 * 1024;
 
 /// The body of a call. Without arguments, it describes a tool.
 #[derive(Deserialize)]
@@ -182,10 +180,8 @@ impl Calls {
         };
         let first = tokio::time::timeout(HEADER_DELAY, open.next()).await.ok().flatten();
         let first = first.unwrap_or_default();
-        let attached = || open.attachments.iter().flatten();
-        if open.stage == Stage::Ended && attached().map(Bytes::len).sum::<usize>() <= MAX_JOINED {
-            let parts: Vec<_> = [&first].into_iter().chain(attached()).cloned().collect();
-            return Ok(http::whole(StatusCode::OK, http::EVENT_STREAM, parts.concat()));
+        if open.stage == Stage::Ended && open.attachments.as_ref().is_none_or(VecDeque::is_empty) {
+            return Ok(http::whole(StatusCode::OK, http::EVENT_STREAM, first));
         }
         let rest = stream::unfold(open, |mut open| async { Some((open.next().await?, open)) });
         Ok(http::events(stream::iter([first]).chain(rest)))

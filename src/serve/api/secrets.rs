@@ -27,16 +27,26 @@ pub(super) fn learn_arguments(arguments: &Any) {
             // Unlike a variable, a field such as `cache_key` has data. In the labels of a form,
             // `password` has a phrase.
             if let Some(text) = value.as_str()
-                && (Redaction::default().is_secret_field(name)
-                    || ["pass", "pwd"].contains(&&**name))
+                && (Redaction::default().is_secret_field(name) || name == "pass")
                 && text.contains(|it: char| it.is_ascii_digit())
             {
                 Redaction::learn(name, text.trim_start_matches("Bearer "));
             }
+            learn_login(name, value);
             search(value);
         }
     }
     serde_json::to_value(arguments).iter().for_each(search);
+}
+
+/// Takes the password in `auth=(user, password)`.
+fn learn_login(name: &str, value: &Json) {
+    if let Some([_, Json::String(password)]) = value.as_array().map(Vec::as_slice)
+        && ["auth", "password"].iter().any(|it| name.ends_with(it))
+        && password.contains(|it: char| it.is_ascii_digit())
+    {
+        Redaction::learn("password", password);
+    }
 }
 
 /// The arguments without the values of parameters such as `password`, if there are any. `names` is
@@ -53,6 +63,7 @@ pub(super) fn hide_parameters(names: &str, arguments: &Any) -> Option<Encoded> {
         bare => std::slice::from_mut(bare),
     };
     for (name, value) in names.into_iter().zip(values) {
+        learn_login(name, value);
         if let Some(text) = Redaction::text_of(value) {
             // The result may repeat it.
             Redaction::learn(name, &text);

@@ -14,7 +14,10 @@ const DEPENDENCIES: [&str; 5] =
     ["__pycache__", "node_modules", "site-packages", "target", "vendor"];
 const QUOTES: [char; 3] = ['"', '\'', '`'];
 const MAX_LITERALS: usize = 8;
+const MAX_DIRECTORY_NAMES: usize = 64;
 const LOADERS: [&str; 4] = ["load_dotenv(", "dotenv.config(", "env_file=", "read_env("];
+const SCRIPTS: [&str; 6] =
+    ["Makefile", "Procfile", "justfile", "package.json", "pyproject.toml", "pytest.ini"];
 const SOURCES: [&str; 8] = ["cjs", "js", "mjs", "mts", "py", "sh", "ts", "tsx"];
 
 /// The files in and below some directories, without dependencies and other repositories.
@@ -80,8 +83,10 @@ pub(super) fn search<'a>(
     files: impl Iterator<Item = &'a PathBuf>,
     variables: &[&'static str],
 ) -> InCode {
-    let is_source =
-        |file: &&PathBuf| SOURCES.iter().any(|it| file.extension() == Some(it.as_ref()));
+    let is_source = |file: &&PathBuf| {
+        SOURCES.iter().any(|it| file.extension() == Some(it.as_ref()))
+            || SCRIPTS.iter().any(|it| file.ends_with(it))
+    };
     let mut found = InCode::default();
     for file in files.filter(is_source).take(MAX_SOURCES) {
         let text = read(file);
@@ -94,7 +99,7 @@ pub(super) fn search<'a>(
                 found.fallbacks.push(Fallback { file: file.clone(), variable, value });
             }
         }
-        for path in text.lines().flat_map(env_files_in) {
+        for path in text.lines().flat_map(env_files_in).chain(in_named_directories(&text)) {
             // The code may start from any directory above itself. The nearest is likeliest.
             let mut starts = file.ancestors().map(Path::to_owned).chain(std::env::home_dir());
             found.env_files.extend(
@@ -122,9 +127,27 @@ fn env_files_in(line: &str) -> Vec<PathBuf> {
             paths.extend((0..=end).map(|start| literals[start..=end].iter().collect::<PathBuf>()));
         }
     }
+    // As in a command line.
+    let words = line.split(|it: char| it.is_whitespace() || "\"'`=;".contains(it));
+    let named = words.filter(|it| it.contains(".env") && it.contains('/'));
+    paths.extend(
+        named.map(|it| {
+            it.rsplit(['}', ')', '~']).next().unwrap_or(it).trim_start_matches('/').into()
+        }),
+    );
     // A file of this name is searched anyway.
     paths.retain(|it| it != Path::new(".env"));
     paths
+}
+
+/// The `.env` in each directory that a source may name, if it joins that name to a path.
+fn in_named_directories(text: &str) -> BTreeSet<PathBuf> {
+    let literals = || text.lines().flat_map(|line| line.split(QUOTES).skip(1).step_by(2));
+    if !text.contains(".env") || !literals().any(|it| it == ".env" || it.ends_with("}/.env")) {
+        return BTreeSet::new();
+    }
+    let names = literals().filter(|it| it.contains(char::is_alphabetic) && !it.contains(' '));
+    names.take(MAX_DIRECTORY_NAMES).map(|it| Path::new(it).join(".env")).collect()
 }
 
 fn is_comment(line: &str) -> bool {
@@ -186,6 +209,7 @@ mod tests {
             ("load_dotenv(ROOT / 'etc' / 'app.env')", Some("etc/app.env")),
             ("load_dotenv(f'{ROOT}/etc/.env.ci')", Some("etc/.env.ci")),
             ("load_dotenv('.envs/.django')", Some(".envs/.django")),
+            ("node --env-file=../config/.env a.js", Some("../config/.env")),
             ("process.env['A']", None),
         ] {
             assert_eq!(
@@ -201,6 +225,13 @@ mod tests {
         ] {
             assert_eq!(declared_default(code, "V"), expected, "{code}");
         }
+    }
+
+    #[test]
+    fn a_path_may_be_built_over_several_lines() {
+        let found = in_named_directories("d = '../config'\nload(d / '.env')");
+        assert!(found.contains(Path::new("../config/.env")));
+        assert!(in_named_directories("d = '../config'\nload_dotenv()").is_empty());
     }
 
     #[test]

@@ -51,14 +51,23 @@ impl Setup {
             below.all(project::is_test)
         };
         let loadable = files.iter().filter(|file| !(options.runs_no_tests && is_test(file)));
-        let InCode { fallbacks, env_files } = match options.policy.as_deref() {
+        let InCode { fallbacks, mut env_files } = match options.policy.as_deref() {
             // No request leaves the machine.
             Some("replay") => InCode::default(),
             _ => project::search(loadable, &Provider::ALL.map(Provider::variable)),
         };
+        // As `DOTENV_CONFIG_PATH` and `UV_ENV_FILE` do.
+        for (_, path) in options.variables().iter().filter(|(name, _)| name.contains("ENV_")) {
+            let paths = options.dirs.iter().filter_map(|dir| dir.join(path).canonicalize().ok());
+            env_files.extend(paths.filter(|it| it.is_file()));
+        }
         let dotenv = Dotenv::read(&options.dirs, &files, &env_files);
         for assignment in &dotenv.assignments {
             Redaction::learn(&assignment.name, &assignment.value);
+            // For Node's loaders, a comment needs no space before it.
+            if let Some((value, _)) = assignment.value.split_once('#') {
+                Redaction::learn(&assignment.name, value);
+            }
         }
         for (name, value) in options.variables() {
             Redaction::learn(&name, &value);
@@ -275,6 +284,9 @@ impl Setup {
             host.tape_path().is_none() || taped.iter().any(TapedRequest::is_for_gemini);
         if !may_run && uses_gemini && self.options.variable("GOOGLE_API_KEY").is_none() {
             keys.push("GEMINI_API_KEY");
+            if host.tape_path().is_some() && self.options.variable("GEMINI_API_KEY").is_none() {
+                keys.push("GOOGLE_API_KEY");
+            }
         }
         keys.retain(|name| {
             // A placeholder would hide the key in the file.
