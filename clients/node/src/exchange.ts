@@ -14,7 +14,7 @@ import { Delivered } from "./delivered.js";
 import { type End, answerOf } from "./end.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
 import { Unresponsive } from "./liveness.js";
-import { callHeader, secrets } from "./models.js";
+import { callHeader, secrets, tellSecrets } from "./models.js";
 import {
   CHECKOUT,
   JAVASCRIPT,
@@ -725,6 +725,7 @@ export class Exchange {
   }
 
   async #commit(result: Attached): Promise<End | undefined> {
+    if (this.#claim && this.isTaped) await tellSecrets(this.#claim.address, this.#tape);
     if (this.#isVolatile) await this.#tell("read", '{"kind":"volatile"}');
     const json = `{"value":${result.json}}`;
     await this.#tell(`commit?${this.pauses.query()}`, { ...result, json });

@@ -3,6 +3,8 @@
 import { createHash } from "node:crypto";
 import { subscribe } from "node:diagnostics_channel";
 
+import { type Address, postTo } from "./node.js";
+import { unwatched } from "./timeouts.js";
 import { running } from "./variants.js";
 
 interface Sender {
@@ -18,7 +20,7 @@ const MAY_BE_SECRET = /KEY|TOKEN|SECRET|PASS|_PWD|CREDENTIAL|AUTHORIZATION/i;
 const SECRET_PARAMETER = /API_?KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTHORIZATION/i;
 const URL_WITH_USER = /:\/\/[^/]*@|(password|key)=/i;
 /** The secrets that the node was told last. */
-let told: string | undefined;
+let told: { text: string; done: Promise<unknown> } | undefined;
 
 /** What names the call of a tool for the proxy: not its code, so that an edit keeps answers. */
 export function callHeader(name: string, json: string, sample: number): [string, string] {
@@ -32,21 +34,21 @@ subscribe("undici:request:create", (message) => {
   if (!PROXY.test(request.path)) return;
   const sender = running() as Sender | undefined;
   for (const [name, value] of sender?.modelHeaders?.() ?? []) request.addHeader(name, value);
-  tellSecrets();
+  const { EVALMESH_API_URL: url, EVALMESH_API_TOKEN: token, EVALMESH_TAPE: tape } = process.env;
+  if (url && token) void tellSecrets({ url, token }, tape);
 });
 
 /** Sends the keys that the program has loaded meanwhile, which the node has not inherited. */
-function tellSecrets(): void {
-  const { EVALMESH_API_URL: url, EVALMESH_API_TOKEN: token, EVALMESH_TAPE: tape } = process.env;
+export async function tellSecrets(address: Address, tape?: string): Promise<void> {
   const found = secrets(tape);
-  if (!url || !token || !found || found === told) return;
-  told = found;
-  const body = `{"policy":"replay","env":${found}}`;
-  const headers = { authorization: `Bearer ${token}` };
-  // If the node is gone, the request for the model says so.
-  fetch(`${url}/proxy/sessions`, { method: "POST", headers, body })
-    .then((response) => response.arrayBuffer())
-    .catch(() => undefined);
+  if (!found || found === "{}") return;
+  if (told?.text !== address.url + found) {
+    const body = `{"policy":"replay","env":${found}}`;
+    const sent = unwatched(async () => (await postTo(address, "/proxy/sessions", body)).json());
+    // If the node is gone, the next request says so.
+    told = { text: address.url + found, done: sent.catch(() => undefined) };
+  }
+  await told.done;
 }
 
 /** The variables and arguments that may be secret, if there is a tape to keep them off. */

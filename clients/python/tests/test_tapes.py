@@ -467,3 +467,42 @@ def test_a_server_that_an_earlier_test_or_a_childs_variable_names(pytester, mode
         pytester.runpytest_subprocess("--record-mode=once").assert_outcomes(passed=3)
     pytester.runpytest_subprocess("-k", "later").assert_outcomes(passed=1)
     assert len(model.requests) == 2
+
+
+def test_all_that_a_wider_fixture_does_is_on_its_tape(pytester, monkeypatch, model):
+    test = """
+        import threading, pytest
+        from ask import ask
+
+        go = threading.Event()
+        thread = threading.Thread(target=lambda: go.wait() and ask("thread"))
+
+        @pytest.fixture(scope="module")
+        def factory(request):
+            ask("set-up"), thread.start()
+            return lambda: request.addfinalizer(lambda: ask("finalizer"))
+
+        def test_plain(factory): pass
+
+        @pytest.mark.tape
+        def test_taped(request): request.getfixturevalue("factory")()
+
+        def test_unrelated(): go.set(), thread.join()
+    """
+    pytester.makepyfile(ask=ASK, test_it=test)
+    monkeypatch.setenv("OPENAI_BASE_URL", f"{model.url}/v1")
+    for _ in range(2):
+        pytester.runpytest_subprocess("--record-mode=once").assert_outcomes(passed=3)
+        assert len(model.requests) == 3
+
+
+def test_a_key_that_a_tool_loads_or_is_given(node, monkeypatch):
+    @evalmesh.tool(observed=True, version=1, key=None, tape="tape.jsonl")
+    def loads(api_key):
+        monkeypatch.setenv("SEARCH_API_KEY", "loaded-0123456789")
+        return None if api_key else "loaded-0123456789"
+
+    with pytest.warns(evalmesh.CacheWarning, match="not on the tape.*SEARCH_API_KEY"):
+        loads(None)
+    with pytest.warns(evalmesh.CacheWarning, match="needs the same API key"):
+        loads("loaded-0123456789")

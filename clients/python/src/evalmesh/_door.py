@@ -41,7 +41,9 @@ class Door:
         self._tapes: list[Tape] = []
         # The tapes of the wider fixtures that are set up. Their child processes may still run.
         self.fixtures: list[Tape] = []
-        # The tape of the test for which a thread works.
+        # Those of them that the running test uses without a tape.
+        self._live: list[Tape] = []
+        # The tape of the test or fixture for which a thread works.
         self._owners = weakref.WeakKeyDictionary[threading.Thread, "Tape | None"]()
         self._is_changing_variables = False
         self._patches = contextlib.ExitStack()
@@ -103,14 +105,15 @@ class Door:
 
     @contextlib.contextmanager
     def untaped(self, fixtures: list[str]) -> Iterator[None]:
-        """Lets the child processes of these fixtures reach their own servers."""
-        tapes = [it for it in self.fixtures if it.fixture in fixtures]
+        """Lets the threads and child processes of these fixtures reach their own servers."""
+        tapes = self._live = [it for it in self.fixtures if it.fixture in fixtures]
         if tapes:
             session = self.sessions.post("/proxy/sessions", {"policy": "disabled", "env": {}})
             self._divert(tapes, session["env"]["OPENAI_BASE_URL"])
         try:
             yield
         finally:
+            self._live = []
             self._divert(tapes, None)
 
     def _divert(self, tapes: list[Tape], run: str | None) -> None:
@@ -120,7 +123,10 @@ class Door:
 
     def _tape(self) -> Tape | None:
         """The tape in use. Without one, a thread that outlives its test keeps that test's."""
-        return next(reversed(self._tapes), None) or self._owners.get(threading.current_thread())
+        own = self._owners.get(threading.current_thread())
+        if own and own.fixture and (own in self._live or own not in self.fixtures):
+            own = None
+        return next(reversed(self._tapes), own)
 
     def _redirect(self, url: str) -> str:
         if tape := self._tape():
@@ -142,18 +148,13 @@ class Door:
             kwargs["env"] = tape.for_child(dict(os.environ if env is None else env))
         start(*args, **kwargs)
 
-    def _owner(self) -> Tape | None:
-        # The thread of a wider fixture serves later tests too.
-        tape = self._tape()
-        return tape if tape and not tape.fixture else None
-
     def _start_thread(self, start: Any, thread: threading.Thread) -> None:
-        self._owners[thread] = self._owner()
+        self._owners[thread] = self._tape()
         start(thread)
 
     def _submit(self, submit: Any, pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         """The thread of a pool works for whoever has submitted its task."""
-        owner = self._owner()
+        owner = self._tape()
 
         def task() -> Any:
             self._owners[threading.current_thread()] = owner

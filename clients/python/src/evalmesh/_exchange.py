@@ -6,9 +6,11 @@ Invariant: once the function has run, its caller gets the result, whatever becom
 import contextlib
 import contextvars
 import json
+import os
 from typing import Any
 
 from . import (
+    _http,
     _inputs,
     _models,
     _node,
@@ -283,7 +285,22 @@ class Exchange(Lookup):
             return resumed
         return await _node.post("/v1/calls", self._body(is_resumed=True), self._blocking)
 
+    async def _check_secrets(self, address: _http.Address) -> None:
+        """For a call that goes on a tape. The function may have loaded a key itself."""
+        if (found := _models.secrets(os.environ)) != self._secrets:
+            body = to_json({"env": found, "policy": "replay"})
+            await (await _http.post(address, "/proxy/sessions", body, self._blocking)).json()
+        keys = {it for name, it in found.items() if it and name.endswith("_API_KEY")}
+        for name, it in self.tool.signature.bind(*self._args, **self._kwargs).arguments.items():
+            if type(it) is str and it in keys and name in self.tool.keyed and self.is_memoised:
+                warn_once(
+                    f"a replay of `{self.tool.name}` needs the same API key, since that is an "
+                    f'argument; add `ignore=["{name}"]`'
+                )
+
     async def _commit(self, data: Any) -> Any:
+        if self._claim and self._is_taped():
+            await self._check_secrets(self._claim[0])
         if self._is_volatile:
             await self._tell("read", {"kind": "volatile"}, self._blocking)
         await self._tell(f"commit?{self.pauses.query()}", {"value": data}, self._blocking)

@@ -68,6 +68,8 @@ class Lookup:
     # With it, the next node goes on where the lookup has ended.
     _ticket: str | None = None
     _watch: _resume.Watch | None = None
+    # The secret variables that the node was told with the lookup.
+    _secrets: dict[str, str]
     _made: _nested.Made | None = None
 
     def __init__(
@@ -215,7 +217,8 @@ class Lookup:
         if self._is_former if may_run else self._former_request():
             env["=probe"] = "yes"
         if self._is_taped():
-            env["=secrets"] = to_json(_models.secrets(os.environ) | self._ignored_texts())
+            self._secrets = _models.secrets(os.environ)
+            env["=secrets"] = to_json(self._secrets | self._ignored_texts())
             if self.is_memoised:
                 env["=former"] = self.tool.former_key(self.request)
         body["env"] = env | {"=copy": self.tool.copy, "=parameters": ",".join(self.tool.keyed)}

@@ -55,6 +55,10 @@ def secret_fields(value: Any, levels: int = 3) -> dict[str, str]:
     names = getattr(kind, "_fields", ()) if issubclass(kind, tuple) else field_names(kind)
     fields = value if kind is dict else {it: getattr(value, it, None) for it in names}
     found: dict[str, str] = {}
+    for index, item in enumerate(value[:_MAX_FIELDS] if kind in (list, tuple) and levels else ()):
+        if type(item) not in (str, int, float):
+            inner = secret_fields(item, levels - 1)
+            found |= {f"{index}_{name}": it for name, it in inner.items()}
     for name, item in list(fields.items())[:_MAX_FIELDS] if levels else ():
         if type(item) is not str:
             found |= secret_fields(item, levels - 1)
@@ -158,6 +162,7 @@ def _installed() -> _wrapping.Wrapping:
     methods: _wrapping.Methods = {
         ("urllib.request", "OpenerDirector"): {"open": _for_urllib},
         ("requests", "Session"): {"send": _for_requests},
+        ("urllib3", "PoolManager"): {"urlopen": _for_urllib3},
         ("aiohttp", "ClientSession"): {"_request": _for_aiohttp},
     }
     for name in ("httpx", "httpx2"):
@@ -211,6 +216,13 @@ def _for_urllib(send: Any, self: Any, fullurl: Any, *args: Any, **kwargs: Any) -
         request.unredirected_hdrs.pop("Host", None)
         fullurl = request
     return send(self, fullurl, *args, **kwargs)
+
+
+def _for_urllib3(send: Any, self: Any, method: str, url: str, *args: Any, **kwargs: Any) -> Any:
+    headers = dict(kwargs.get("headers") or self.headers)
+    if _PROXY.match(url := _prepare(url, headers)):
+        kwargs["headers"] = headers
+    return send(self, method, url, *args, **kwargs)
 
 
 def _for_requests(send: Any, self: Any, request: Any, **kwargs: Any) -> Any:

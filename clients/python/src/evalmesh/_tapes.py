@@ -159,7 +159,7 @@ class Tape:
         return self._replaced.get((name, value), value)
 
     def _session(self, upstreams: dict[str, str], urls: dict[str, str], **options: str) -> Any:
-        keys = {name: self._own(name) for name in os.environ if name.endswith("_API_KEY")}
+        keys = {name: self._own(name) for name in os.environ if re.search("_API_KEY$|ENV_", name)}
         env = urls | {name: key for name, key in keys.items() if key and key.isprintable()}
         body = self._options | options | {"upstreams": upstreams, "env": env, "preload": True}
         session = self._sessions.post("/proxy/sessions", body)

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from . import _source
 from ._door import Door
 from ._project import is_installed
 from ._tapes import PLACEHOLDER_KEY, Tape, variables
@@ -30,6 +31,7 @@ _OPTION, _OWN_OPTION = "--record-mode", "--evalmesh-record-mode"
 _KEYS = ("OPENAI_API_KEY", "ANTHROPIC_API_KEY", "AZURE_OPENAI_API_KEY", "GEMINI_API_KEY")
 _MAX_NAME = 120
 _TAPE = pytest.StashKey[Path]()
+_FIXTURES = pytest.StashKey[list[str]]()
 _DOOR = pytest.StashKey[Door]()
 # Whether pytest runs under `evalmesh tape --policy replay`.
 _IS_IN_REPLAY = pytest.StashKey[bool]()
@@ -147,17 +149,15 @@ def pytest_fixture_setup(
         if "site-packages" in home.parts or not home.is_relative_to(request.config.rootpath):
             home = request.config.rootpath / "conftest.py"
     path = home.parent / "tapes" / home.stem / _safe(_instance_name(fixturedef, request))
-    tape, teardown = _open(test, path, fixturedef.argname), contextlib.ExitStack()
+    tape = _open(test, path, fixturedef.argname)
     door = request.config.stash[_DOOR]
     door.fixtures.append(tape)
     request.addfinalizer(lambda: door.fixtures.remove(tape))
-    # Finalizers run in reverse order, so these two enclose the fixture's own.
-    request.addfinalizer(teardown.close)
-    try:
-        with door.using(tape):
-            return (yield)
-    finally:
-        request.addfinalizer(lambda: teardown.enter_context(door.using(tape)))
+    # A factory adds finalizers at any time.
+    add = request.addfinalizer
+    vars(request)["addfinalizer"] = lambda finalizer: add(door.using(tape)(finalizer))
+    with door.using(tape):
+        return (yield)
 
 
 def _instance_name(fixture: "pytest.FixtureDef[Any]", request: pytest.FixtureRequest) -> str:
@@ -189,11 +189,35 @@ def _taped_user(name: str, request: pytest.FixtureRequest) -> pytest.Item | None
     # The present test may have asked for it with `getfixturevalue`.
     present = request._pyfuncitem
     for test in itertools.chain([present], request.session.items):
-        names = getattr(test, "fixturenames", ())
-        is_user = test is present or (name in names and request.node in test.listchain())
-        if is_user and _has_tape(test):
+        if _has_tape(test) and (
+            test is present or request.node in test.listchain() and name in _fixtures_of(test)
+        ):
             return test
     return None
+
+
+def _fixtures_of(test: Any) -> list[str]:
+    """With those that its parameters or the texts in its code name, as for `getfixturevalue`."""
+    if (names := test.stash.get(_FIXTURES, None)) is not None:
+        return list(names)
+    place = test if pytest.version_tuple >= (8, 1) else test.nodeid
+    found = list(getattr(test, "fixturenames", ()))
+    given = list(test.callspec.params.values()) if hasattr(test, "callspec") else []
+
+    def add_named_by(function: Any) -> None:
+        code = getattr(inspect.unwrap(function), "__code__", None)
+        if code and "getfixturevalue" in (uses := _source.uses(code)).names:
+            texts = {it for it in (*given, *uses.texts) if type(it) is str}
+            found.extend(texts - {*found})
+
+    add_named_by(getattr(test, "function", None))
+    static = {*getattr(test, "fixturenames", ())}
+    for name in found:
+        for fixture in test.session._fixturemanager.getfixturedefs(name, place) or ():
+            add_named_by(fixture.func)
+            found += [] if name in static else {*fixture.argnames} - {*found}
+    test.stash[_FIXTURES] = found
+    return found
 
 
 def _has_tape(test: pytest.Item) -> bool:
@@ -208,7 +232,7 @@ def _evalmesh_mark(request: pytest.FixtureRequest) -> Iterator[None]:
         if _has_tape(request.node):
             request.getfixturevalue("evalmesh_tape")
         elif door := request.config.stash.get(_DOOR, None):
-            stack.enter_context(door.untaped(request.fixturenames))
+            stack.enter_context(door.untaped(_fixtures_of(request.node)))
         yield
 
 
