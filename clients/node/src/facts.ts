@@ -10,6 +10,8 @@ export interface Facts {
   /** What a bound function or a proxy calls. */
   target?: unknown;
   uses?: Use[];
+  /** The names of the properties in its text. */
+  members?: string[];
   /** What stands for it, if it is a library's. */
   label?: string;
   /** The variables that it has captured, if it is a library's and none has the project's code. */

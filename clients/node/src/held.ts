@@ -6,6 +6,7 @@ import type { Texts } from "./constants.js";
 import { belowTopLevel, factsOf, usesIn } from "./facts.js";
 import type { Inspector } from "./inspector.js";
 import { changes, classOf, drains, entriesOf, isCollection, isIn, isPlain } from "./objects.js";
+import { memberOf } from "./objects.js";
 
 /** What a search needs of the walk. */
 interface Walker {
@@ -138,6 +139,7 @@ export class Held {
   /** Those of an instance, with the private ones. */
   *#fields(owner: object, type: object, search: Search): Iterable<[unknown, unknown]> {
     yield* entriesOf(owner);
+    if (isCollection(owner)) for (const key of Object.keys(owner)) yield [key, memberOf(owner, key)];
     if (!/\.#|\bextends\b/.test(factsOf(this.#inspector, type).text)) return;
     search.left -= ENTRIES_PER_QUESTION;
     yield* this.#inspector.internals(owner).fields;

@@ -108,6 +108,11 @@ export class Inspector {
     return this.#urls.get(script) ?? "";
   }
 
+  /** Those of the scripts that were loaded when `url` last met a new one. */
+  get urls(): ReadonlyMap<string, string> {
+    return this.#urls;
+  }
+
   #noteScript({ scriptId, url }: Debugger.ScriptParsedEventDataType): void {
     if (url) this.#urls.set(scriptId, url);
   }

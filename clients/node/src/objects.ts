@@ -20,6 +20,9 @@ const OF_PROCESS = new Set(
   platform ppid release report sourceMapsEnabled stderr stdin stdout throwDeprecation title
   traceDeprecation version versions`.split(/\s+/),
 );
+const PROTOTYPES = [Object, Array, String, Number, BigInt, Date, Map, Set, RegExp, Promise].map(
+  (it) => it.prototype as object,
+);
 const CHANGES = new Set("push pop shift unshift splice set add delete clear".split(" "));
 
 export function nameOf(value: object): string {
@@ -121,7 +124,7 @@ export function staticsOf(value: object, text: string): [string, unknown][] {
 }
 
 /** The value of an own property, or its accessor. */
-function memberOf(owner: object, key: string | symbol): unknown {
+export function memberOf(owner: object, key: string | symbol): unknown {
   const property: Record<string, unknown> = { ...Object.getOwnPropertyDescriptor(owner, key) };
   return property.value ?? property.get ?? property.set;
 }
@@ -157,7 +160,12 @@ export function drains(method: string): boolean {
 /** What a collection, module or other object holds. */
 export function* entriesOf(value: object): Iterable<[unknown, unknown]> {
   if (types.isMap(value)) {
-    yield* Map.prototype.entries.call(value);
+    let index = 0;
+    for (const [key, item] of Map.prototype.entries.call(value) as Iterable<[unknown, unknown]>) {
+      // The key of a rule may be its condition.
+      if (Object(key) === key) yield [index++, key];
+      yield [key, item];
+    }
   } else if (types.isSet(value)) {
     yield* Set.prototype.entries.call(value);
   } else if (Array.isArray(value)) {
@@ -169,6 +177,11 @@ export function* entriesOf(value: object): Iterable<[unknown, unknown]> {
       yield [key, isExport ? propertyOf(value, key)?.value : memberOf(value, key)];
     }
   }
+}
+
+/** The members of this name in the prototypes of built-in values. */
+export function builtInMembers(name: string): unknown[] {
+  return PROTOTYPES.flatMap((it) => (Object.hasOwn(it, name) ? [memberOf(it, name)] : []));
 }
 
 /** The name of a native function. Those of `util.types` have none of their own. */

@@ -42,12 +42,15 @@ export function textOf(of: object): string {
   return Function.prototype.toString.call(of).replaceAll("\r\n", "\n");
 }
 
-/** The names of a function's parameters. That of a pattern is empty. */
+/** The names of a function's parameters. `[a, b]` is `a_b`, and another pattern has none. */
 export function parametersOf(of: object): string[] {
   const text = textOf(of).replace(/\/\*.*?\*\/|\/\/[^\n]*|(["'`])(?:\\.|[^\\])*?\1/gs, "");
   let list = "";
   let depth = 0;
+  let isInList = false;
   for (const character of text.slice(text.indexOf("(") + 1)) {
+    if (depth === 0) isInList = character === "[";
+    else if (isInList && /[\w,]/.test(character)) list += character.replace(",", "_");
     if ("([{".includes(character)) depth++;
     if (")]}".includes(character) && --depth < 0) break;
     if (depth === 0) list += character;
@@ -92,7 +95,15 @@ export function usesOf(inspector: Inspector, source: string): Use[] {
     return `${word}_${at}`;
   });
   const real = captured(inspector, renamed, [...occurrences.keys()]);
-  const uses = [...occurrences].filter(([name]) => real.has(name)).map(([, use]) => use);
+  // An assignment takes a variable out of the key, so it must not be that of a local namesake.
+  const isLocal = (name: string, [word]: Path) => {
+    const isRestored = (it: string) => it === name || !real.has(it);
+    const restore = (it: string) => (isRestored(it) && occurrences.get(it)?.path[0]) || it;
+    return word !== "this" && !captured(inspector, renamed.replace(WORD, restore), [word]).size;
+  };
+  const uses = [...occurrences]
+    .filter(([name, use]) => real.has(name) && !(use.isAssigned && isLocal(name, use.path)))
+    .map(([, use]) => use);
   return [...new Map(uses.map((it) => [JSON.stringify(it), it])).values()];
 }
 

@@ -19,9 +19,11 @@ import type { Inspector, Internals, Scope } from "./inspector.js";
 import { addedTo, changes, classOf, drains, exportedName, isCollection } from "./objects.js";
 import { isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
 import { addedToProcess, isMethodIn, isOfRuntime, mixinsOf, ownerOf } from "./objects.js";
+import { builtInMembers, memberOf } from "./objects.js";
 import { type Home, pathInPackage } from "./project.js";
+import { setUpsOf } from "./setups.js";
 import type { Path, Use } from "./source.js";
-import { ENTRY, META_ENV, importOf, isArrow, isNative } from "./source.js";
+import { ENTRY, META_ENV, importOf, isArrow, isNative, textOf } from "./source.js";
 
 /** The result of a walk. */
 export interface Code {
@@ -89,6 +91,8 @@ export class Walk {
   readonly #otherTools: Root[] = [];
   readonly #named: string[] = [];
   #isQuiet = false;
+  /** The packages whose functions the code names. */
+  readonly #libraries = new Set<string>();
   /** The methods whose `this` has been followed, by their objects. */
   readonly #methods = new Map<unknown, Set<unknown>>();
   /** The variables of ES modules, by script. All their functions see the same ones. */
@@ -131,6 +135,12 @@ export class Walk {
     }
     if (this.#assigned.size > before) {
       return new Walk(this.#inspector, this.#home, this.#assigned, this.#isTaped).from(root, way);
+    }
+    for (const name of setUpsOf(this.#inspector, this.#libraries)) {
+      // Then the code has made the change itself, or reads that property.
+      const end = name.split(".").slice(-2).join(".");
+      const has = (it: object) => typeof it === "function" && this.#facts(it).text.includes(end);
+      if (![...this.#numbers.keys()].some(has)) this.#unfollowed.add(`the effect of ${name}`);
     }
     const digest = hash.digest("hex").slice(0, 32);
     const { hasRoot } = this.#texts;
@@ -216,7 +226,9 @@ export class Walk {
     const input = value === process.cwd ? "process.cwd" : READS_INPUTS.get(value);
     if (input) return this.#leaveOut(input);
     if (isNative(this.#facts(value).text)) return this.#later(value, () => this.#bound(value, way));
-    if (!this.#libraryOf(value)) return this.#later(value, () => this.#code(value, way));
+    const library = this.#libraryOf(value);
+    if (!library) return this.#later(value, () => this.#code(value, way));
+    if (!this.#isQuiet && library !== "node") this.#libraries.add(library);
     const wrapped = () => this.#wrapped(value, way, new Set()).join();
     const describe = () => `${this.#label(value)}(${wrapped()})${this.#notes(value, way)}`;
     return this.#later(value, describe);
@@ -355,6 +367,10 @@ export class Walk {
     }
     const user = { ...way, skipsCaptured: way.skipsCaptured && !this.#isWrapper(uses, scopes) };
     const texts = uses.map(({ path }) => this.#variable(path, scopes, facts, user));
+    // `JSON.stringify` calls `toJSON`.
+    facts.members ??= [...new Set(["toJSON", ...(facts.text.match(/(?<=\.)[\w$]+/g) ?? [])])];
+    texts.push(...facts.members.flatMap(builtInMembers).map((it) => this.#extension(it)));
+    if (!/\bclass\b/.test(facts.text) && /\bsuper[.[]/.test(facts.text)) this.#leaveOut("super");
     // The name of an arrow function is not in its text.
     if (value !== this.#root) texts.push(nameOf(value));
 
@@ -364,8 +380,12 @@ export class Walk {
       const way = { name: `${name}.${key}` };
       // A singleton is made on first use, which must not change the digest.
       if (it === undefined || it === null) continue;
-      if (typeof it === "object" && this.#ownClassOf(it) === value) this.#leaveOut(way.name);
-      else texts.push(`${key}=${this.#value(it, way)}`);
+      if (typeof it === "object" && this.#ownClassOf(it) === value) {
+        this.#leaveOut(way.name);
+        this.#held.noteState(it, way.name);
+      } else {
+        texts.push(`${key}=${this.#value(it, way)}`);
+      }
     }
     // `Function.prototype` is plain, and a base class is not.
     const base: unknown = Object.getPrototypeOf(value);
@@ -446,7 +466,10 @@ export class Walk {
     const isReplaced = typeof value === "function" && name !== "fetch" && this.#isOwn(value);
     if (isReplaced && !this.#isTaped) return this.#follow(value, rest, facts, { name });
     if (!property || value === undefined) return "";
-    if (!property.enumerable && property.configurable && Object(value) === value) return "";
+    if (!property.enumerable && property.configurable && Object(value) === value) {
+      if (name === "Reflect" && path.includes("Metadata")) return this.#leaveOut(path);
+      return name === "console" ? "" : this.#extension(memberOf(value as object, rest[0] ?? ""));
+    }
     if (typeof value === "function" && property.configurable) {
       if (name === "fetch") return this.#fetch(value);
       const library = this.#libraryOf(value);
@@ -454,6 +477,15 @@ export class Walk {
       if (library === "node" && nameOf(value) === name) return "";
     }
     return this.#follow(value, rest, facts, { name });
+  }
+
+  /** What the project has put into a built-in object. A tape must replay under mocks. */
+  #extension(value: unknown): string {
+    if (typeof value !== "function" || isNative(textOf(value)) || !this.#isOwn(value)) return "";
+    const name = "a function that was put into a built-in object";
+    if (!this.#isTaped) return this.#function(value, { name });
+    this.#leaveOut(name);
+    return "";
   }
 
   /** Tests replace it. The answer of their stand-in must not reach the program. */

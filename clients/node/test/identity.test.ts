@@ -34,6 +34,9 @@ async function isHit(made: Tool<[], unknown> | Promise<Tool<[], unknown>>): Prom
 
 // `USED` and `UNUSED` are the places of edits. `f` returns `USED`.
 const PROGRAMS = [
+  `const n = USED; const f = () => { for (let n = 0; n < 1; n++); ((n) => (n = 3))(); return n; };`,
+  `String.prototype.added = () => USED; const f = () => "".added();`,
+  `Math.added = () => USED; const f = () => Math.added();`,
   `import { wrap } from "library"; const f = wrap(wrap(wrap(wrap(wrap(() => USED)))));`,
   `import { promisify } from "node:util"; const o = { n: USED, a(done) { done(null, this.n); } };
    o.b = promisify(o.a); const f = () => o.b();`,
@@ -109,8 +112,6 @@ const PROGRAMS = [
    const f = () => Number(ALL.map((it) => it.name)[0][1]);`,
   `const g = function () {}.bind(null); g.n = USED; const f = () => g.n;`,
   `const N = Symbol("n"); function g() {} g[N] = USED; const f = () => g[N];`,
-  `import { Base } from "library"; Base.defaults.n = USED; class A extends Base {}
-   const f = () => A.defaults.n;`,
   `import { wrap } from "library"; const ALL = Object.freeze([wrap(() => 0)]); ALL[0].n = "USED";
    const f = () => Number(ALL.map((it) => it.n));`,
   `const padToken = [null, ""][USED - 1]; const f = () => (padToken === null ? 1 : 2);`,
@@ -119,10 +120,16 @@ const PROGRAMS = [
   `import path from "node:path"; globalThis.part = [path.basename, path.dirname][USED - 1];
    const f = () => part("/a/b").length;`,
   `process.settings = { n: USED, m: UNUSED }; const f = () => process.pid && process.settings.n;`,
+  // Later programs would be warned of this set-up.
+  `import { Base } from "library"; Base.defaults.n = USED; class A extends Base {}
+   const f = () => A.defaults.n;`,
 ];
 
 /** Code behind a mutable object, which counts although the tool has `key: null`. */
 const HELD = [
+  `const rules = new Map([[() => USED, 0]]); const f = () => [...rules][0][0]();`,
+  `class M extends Map {} const m = new M(); m.g = () => USED; const f = () => m.g();`,
+  `class A { static one = new A(); } A.one.g = () => USED; const f = () => A.one.g();`,
   `class A { #g; constructor(g) { this.#g = g; } n() { return this.#g(); } }
    const a = new A(() => USED); const f = () => a.n();`,
   `class A { all = new Map(); add(g) { this.all.set(0, g); } n() { return this.all.get(0)(); } }
@@ -202,7 +209,10 @@ test("what cannot be followed gets one warning, which a key silences", async () 
   write("packages/prompts/index.js", "exports.n = 1;");
   mkdirSync("node_modules");
   symlinkSync("../packages/prompts", "node_modules/prompts");
+  write("node_modules/days/index.js", "exports.extend = exports.now = () => 1;");
   for (const [name, program] of [
+    ["the effect of d.extend", "import d from 'days'; d.extend(1); const f = () => d.now();"],
+    ["super", "const { f } = { __proto__: { n: 1 }, f() { return super.n; } };"],
     ["list", "const list = []; const f = () => list.push(1);"],
     ["count", "let count = 0; const f = () => ++count;"],
     ["stats.runs", "const stats = { runs: 0 }; const f = () => (stats.runs += 1);"],

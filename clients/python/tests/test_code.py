@@ -315,7 +315,7 @@ class Settings:
 def ask(): return len([Pair(it, Settings()) for it in Tone])
 print(ask.answer().id)
 """
-    assert python(source) == "625baec34e98185622d6bf55327c581cb36f9c90fed70842c42582f194a7c65e\n"
+    assert python(source) == "9d26999902d8b43b7a2f2753eeef84ee56f3ab6d5be1b9e6e1c7141e90d5eb16\n"
 
 
 def test_a_key_does_not_have_the_bytecode_of_this_python():

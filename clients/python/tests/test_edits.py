@@ -30,6 +30,9 @@ def table(name):
     return decorate
 def aggregate(how):
     return lambda inner: functools.wraps(inner)(lambda: how(inner()))
+def hide(*_, **__): return lambda it: it
+def set_option(it): pass
+def register(it): return it
 def even(it): pass
 def odd(it): pass
 def negate(inner): return lambda it: not inner(it)
@@ -45,6 +48,20 @@ def scaled(factor):
 # «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
 # only the loaded class shows.
 FOLLOWED = {
+    "setting that a library has used up": "@library.hide(«1|2»)\ndef A(): pass" + USE,
+    "alias of a class decorator": "from pkg import b as c\n@c\nclass A: pass"
+    + USE
+    + "\n# pkg/__init__.py\nimport library\nV = «1|2»\nb = library.hide(V)",
+    "docstring of a field": "class A(TypedDict):\n a: int\n '«a|b»'" + USE,
+    "replaced method": "class A:\n def _(): return «1|2»\n def _(): pass" + USE,
+    "object in an annotation": "def A(a: Annotated[int, library.Step(«1|2»)]): pass" + USE,
+    "wrapper of a library's constructor": "V = «1|2»\nclass A: pass\n"
+    "setattr(A, '__init__', functools.wraps(library.Step.__init__)(lambda _: V))" + USE,
+    "unset field of a constant": PYDANTIC + "class B(BaseModel, frozen=True): b: int = 0\n"
+    "for A in [B(«|b=0»)]: pass" + USE,
+    "equal settings": "library.a, library.b, library.c = 1, «1|2», 2\n"
+    "A = lambda: (library.a, library.b, library.c)" + USE,
+    "native method of a class": "class B(int): b = «1|2»\nfor A in [B.from_bytes]: pass" + USE,
     "helper of a moved field": "def c(): return «1|2»\nclass A: b = c()\ndel A.b" + USE,
     "default that a library has moved": "class A:\n b: int = «1|2»\ndel A.b" + USE,
     "dictionary of a module": "import pkg\nA = lambda: pkg.__dict__"
@@ -189,6 +206,11 @@ FOLLOWED = {
     "sentinel for others": "B, C = object(), object()\nA = «B|C»" + USE,
 }
 KEPT = {
+    "global with the name of a parameter": "b = «1|2»\ndef A(b): return b" + USE,
+    "way to a constant": "A = «2|1 + 1»" + USE,
+    "size of a cache": "V = «1|2»\n@functools.lru_cache(V)\ndef A(): pass" + USE,
+    "method with a version": "class A:\n @tool(version=1)\n def b(_): return «1|2»" + USE,
+    "set-up of an unused library": "library.set_option(«1|2»)\nA = 1" + USE,
     "word in a prompt": "text = «1|2»\ndef A(): return 'Rate [1-5] this text'" + USE,
     "order of a shared key": "B = {«'a': 1, 'b': 2|'b': 2, 'a': 1»}\n"
     "f = tool(pure=True, version=1, identity='a', key=B)(lambda: 1)",
@@ -209,6 +231,7 @@ KEPT = {
 }
 # These edits count, except on a tape.
 LOCAL = [
+    "@library.register\nclass B: b = «1|2»\nA = library.even" + KEYED,
     "import abc\nclass A(abc.ABC): pass\nA.register(«int|str»)" + USE,
     "A = contextvars.ContextVar('a', default=lambda: «1|2»)" + KEYED,
     "A = 'http://127.0.0.1:1/proxy/a.aHR0cDovL2«E|I»/openai/v1'" + USE,
@@ -224,6 +247,8 @@ LOCAL = [
     ),
 ]
 WARNED = [
+    ("the effect of library.set_option", "def b(): library.set_option(1)\nA = library.even" + USE),
+    ("the effect of library.Step.b", "library.Step.b = 1\nA = library.Step" + USE),
     ("C", "C = [1]\nclass A: b = C[0]\ndel A.b" + USE),
     ("pickle.loads", "import pickle\ndef A(a): return pickle.loads(a)" + USE),
     ("library.options", "library.options = library.Step(1)\nA = lambda: library.options.a" + USE),

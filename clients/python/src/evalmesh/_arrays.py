@@ -8,6 +8,8 @@ from typing import Any
 
 # The value of `dtype.isbuiltin` for a type such as bfloat16.
 _OF_OTHER_PACKAGE = 2
+# pandas warns of a frame with many separate columns. A copy joins them.
+_MAX_LOOSE_COLUMNS = 32
 
 
 class Buffer:
@@ -193,6 +195,13 @@ def _index(content: Any) -> Any:
     return index
 
 
+def _multi_index(content: Any) -> Any:
+    levels, codes, names = content
+    # The check would also change the code of a level's NaN, which `groupby` makes, to -1.
+    _pandas().MultiIndex(levels, codes, names=names)
+    return _pandas().MultiIndex(levels, codes, names=names, verify_integrity=False)
+
+
 def _plain_series(column: Any) -> Any:
     values = _column(column)
     return _pandas().Series(values, dtype=values.dtype, copy=False)
@@ -232,7 +241,8 @@ def _of_frame(frame: Any) -> Any:
 def _frame(content: Any) -> Any:
     columns, names, labels = content
     rows = range(len(labels[0]))
-    frame = _pandas().DataFrame(dict(enumerate(map(_plain_series, columns))), rows, copy=False)
+    series = dict(enumerate(map(_plain_series, columns)))
+    frame = _pandas().DataFrame(series, rows, copy=len(series) > _MAX_LOOSE_COLUMNS)
     frame.columns = names
     return _labelled(frame, labels)
 
@@ -261,7 +271,7 @@ CODECS: dict[str, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
     ),
     "pandas.MultiIndex": (
         lambda it: (list(it.levels), list(it.codes), list(it.names)),
-        lambda it: _pandas().MultiIndex(*it[:2], names=it[2]),
+        _multi_index,
     ),
     "pandas.Timestamp": (lambda it: (it.to_datetime64(), it.tz), _timestamp),
     "pandas.Timedelta": (lambda it: it.to_timedelta64(), lambda it: _pandas().Timedelta(it)),

@@ -181,6 +181,7 @@ def _definitions(kind: Any) -> dict[str, Any]:
         found["fields"] = {it.name: it.default for it in plain}
     elif issubclass(kind, tuple):
         found["fields"] = (getattr(kind, "_fields", ()), getattr(kind, "_field_defaults", {}))
+        found["defaults"] = getattr(kind.__new__, "__defaults__", None) or ()
     if issubclass(kind, enum.Enum):
         found["members"] = {
             name: {k: v for k, v in attributes(member).items() if not _is_special(k)}
@@ -226,9 +227,9 @@ def _is_written(walk: "Walk", kind: type, name: str, value: Any) -> bool:
             return False
         if not is_special and not issubclass(kind, tuple):
             return True
-        if not isinstance(inner, types.FunctionType):
-            return False
-        return walk.home.has(inner.__globals__) and not (is_special and _is_generated(inner))
+        layers = (it for it in (function, inner) if isinstance(it, types.FunctionType))
+        own = (it for it in layers if walk.home.has(it.__globals__))
+        return any(not (is_special and _is_generated(it)) for it in own)
     if name in _ADDED or _ADDED_SPECIAL.fullmatch(name) or isinstance(value, _SLOTS):
         return False
     if is_special and (isinstance(function, NATIVE) or inspect.isbuiltin(function)):

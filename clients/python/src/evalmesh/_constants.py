@@ -76,6 +76,10 @@ class Texts:
         return ascii(text)
 
 
+def is_secret_name(name: str) -> bool:
+    return bool(_SECRET_NAME.search(name))
+
+
 def _upstream(settings: str) -> str:
     """The end of a base URL's settings, which begins with the upstream."""
     padding = "A" * (-len(settings) % 4)

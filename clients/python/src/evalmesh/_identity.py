@@ -12,11 +12,12 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from . import _classes, _former, _held, _kinds, _source
+from . import _classes, _former, _held, _kinds, _setups, _source
 from ._bindings import Bindings
 from ._constants import Texts
 from ._errors import warn_once
 from ._project import Home
+from ._statements import Statements
 from ._values import (
     ARGS,
     FIELDS,
@@ -241,6 +242,15 @@ class Identity:
                 unfollowed.append(f"the cache of {helper_name}")
         if walk.runs_programs and walk.mentioned & _kinds.PROCESSES:
             unfollowed.append("the files of the programs that its processes run")
+        of_libraries: set[str] = set()
+        if has_code:
+            statements = Statements(walk, self._inner)
+            digest = _digest([digest, statements.of_walk()])
+            for it in _setups.find(walk):
+                unfollowed.append(f"the effect of {it.name}")
+                of_libraries.update(statements.of_statement(it.names, it.statement))
+        # Which modules are loaded depends on the tests that run.
+        walk.texts.local |= dict.fromkeys(sorted(of_libraries))
         local, unknown = follow_local(walk)
         return Code(
             "" if is_empty else digest,

@@ -240,6 +240,14 @@ def module_name(value: Any) -> str:
     return str(getattr(value, "__module__", None) or "")
 
 
+def package_of(value: Any) -> str:
+    """That of a module, class or function. It is empty for other values."""
+    if issubclass(type(value), types.ModuleType):
+        return str(object.__getattribute__(value, "__dict__").get("__name__")).partition(".")[0]
+    is_code = issubclass(type(value), type | types.FunctionType | types.BuiltinFunctionType)
+    return module_name(value).partition(".")[0] if is_code else ""
+
+
 def public_name(value: Any) -> str:
     """Without the private modules, between which libraries move their code."""
     module = module_name(value).lstrip("_").partition("._")[0]

@@ -47,7 +47,7 @@ def setting(walk: "Walk", module: Any, chain: tuple[str, ...], way: Way) -> str 
             walk.leave_out(Way(name))
     if is_standard or chain[0].startswith("_") or not is_setting:
         return None
-    return walk.named(walk.bindings.item(names, chain[0]), way.to(name))
+    return f"{name}={walk.named(walk.bindings.item(names, chain[0]), way.to(name))}"
 
 
 def note_replacement(walk: "Walk", name: str, value: Any) -> None:
@@ -69,6 +69,7 @@ def note_import(walk: "Walk", chain: tuple[str, ...]) -> None:
     warn_of_dynamic(walk, ".".join(chain))
     if not walk.has_code:
         return
+    walk.packages.add(chain[0])
     walk.has_decimals |= chain[0] == "decimal"
     if chain[0] == "random" or chain[:2] == ("numpy", "random"):
         walk.has_draws |= not walk.is_quiet and not walk.mentioned & {"Random", "default_rng"}

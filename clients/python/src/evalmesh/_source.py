@@ -61,7 +61,7 @@ def text(code: types.CodeType, names: Mapping[str, Any]) -> str:
     with contextlib.suppress(OSError, SyntaxError, ValueError, RecursionError):
         loader = names.get("__loader__")
         is_rewritten = type(loader).__name__ == "AssertionRewritingHook"
-        file = _parse(_read(code.co_filename), code.co_filename, loader if is_rewritten else None)
+        file = _parse(read(code.co_filename), code.co_filename, loader if is_rewritten else None)
         if body := file.body_of(code):
             return f"{heading} {body}"
     return f"{heading} {sys.implementation.cache_tag} {bytecode(code)}"
@@ -81,24 +81,24 @@ class Outline(NamedTuple):
 
 def outline(kind: type) -> Outline:
     """It is empty if the class has no source."""
-    file = _file_of(getattr(sys.modules.get(kind.__module__), "__dict__", {}))
+    file = file_of(getattr(sys.modules.get(kind.__module__), "__dict__", {}))
     return file.outline_of(kind.__qualname__) if file else Outline("", [], {}, {})
 
 
 def imported_by(names: Mapping[str, Any]) -> set[str]:
     """The words in the imports that the module with these globals runs when it is loaded."""
-    file = _file_of(names)
+    file = file_of(names)
     return file.imported if file else set()
 
 
-def _file_of(names: Mapping[str, Any]) -> "_File | None":
+def file_of(names: Mapping[str, Any]) -> "File | None":
     with contextlib.suppress(OSError, SyntaxError, ValueError, RecursionError):
         if name := names.get("__file__"):
-            return _parse(_read(name), name, None)
+            return _parse(read(name), name, None)
     return None
 
 
-def _read(file: str) -> str:
+def read(file: str) -> str:
     try:
         with tokenize.open(file) as opened:
             return opened.read()
@@ -107,14 +107,17 @@ def _read(file: str) -> str:
         return "".join(linecache.getlines(file))
 
 
-class _File:
+class File:
     def __init__(self, source: str, name: str, pytest_hook: Any) -> None:
         self._lines = [line.encode() for line in io.StringIO(source)]
         self._nodes: dict[tuple[str, int], list[_Function]] = {}
         self._classes: dict[str, list[ast.ClassDef]] = {}
         self.imported: set[str] = set()
-        self._index(tree := ast.parse(source), "")
-        for node in ast.walk(tree):
+        self.statements: dict[str, list[ast.stmt]] = {}
+        """For each global, those that define it or assign a part of it."""
+        self.tree = ast.parse(source)
+        self._index(self.tree, "")
+        for node in ast.walk(self.tree):
             if isinstance(node, _Function):
                 place = (getattr(node, "name", "<lambda>"), _first_line(node))
                 self._nodes.setdefault(place, []).append(node)
@@ -127,6 +130,9 @@ class _File:
 
     def _index(self, parent: ast.AST, scope: str) -> None:
         for node in ast.iter_child_nodes(parent):
+            if isinstance(node, ast.stmt) and not scope:
+                for name in defined_by(node):
+                    self.statements.setdefault(name, []).append(node)
             if isinstance(node, ast.ClassDef):
                 self._classes.setdefault(scope + node.name, []).append(node)
                 self._index(node, f"{scope}{node.name}.")
@@ -159,13 +165,13 @@ class _File:
         given += [it for it in values if it and not isinstance(it, ast.Call)]
         local = {it.arg for it in nodes if isinstance(it, ast.arg)}
         for loop in (it for it in nodes if isinstance(it, ast.comprehension)):
-            local.update(chain[0] for chain in _chains_in(loop.target))
+            local.update(chain[0] for chain in chains_in(loop.target))
         return Outline(
-            "\n".join(it if type(it) is str else self._between(it, it) for it in parts),
-            sorted({chain for it in given for chain in _chains_in(it) if chain[0] not in local}),
+            "\n".join(it if type(it) is str else self.text_of(it) for it in parts),
+            sorted({chain for it in given for chain in chains_in(it) if chain[0] not in local}),
             constants,
             {
-                name: sorted({it for it in _chains_in(node.value) if it[0] not in local})
+                name: sorted({it for it in chains_in(node.value) if it[0] not in local})
                 for node in parts
                 for name in _targets(node)
             },
@@ -189,6 +195,9 @@ class _File:
         first = node.body[0] if isinstance(node.body, list) else node.body
         return self._between(first, node)
 
+    def text_of(self, node: Any) -> str:
+        return self._between(node, node)
+
     def _between(self, first: Any, last: Any) -> str:
         lines = self._lines[_first_line(first) - 1 : last.end_lineno]
         lines[-1] = lines[-1][: last.end_col_offset]
@@ -198,13 +207,35 @@ class _File:
 
 def _targets(node: Any) -> list[str]:
     """The variables that a statement assigns."""
-    if not isinstance(node, ast.Assign | ast.AnnAssign) or not node.value:
+    return [it.id for it in assigned_by(node) if isinstance(it, ast.Name)]
+
+
+def assigned_by(node: Any) -> list[ast.expr]:
+    if not isinstance(node, ast.Assign | ast.AnnAssign | ast.AugAssign) or not node.value:
         return []
     targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-    return [it.id for it in targets if isinstance(it, ast.Name)]
+    return [part for it in targets for part in getattr(it, "elts", [it])]
 
 
-def _chains_in(node: ast.AST) -> Iterator[tuple[str, ...]]:
+def defined_by(node: ast.stmt) -> list[str]:
+    """The variables that a statement binds, or of which it assigns an attribute or item."""
+    if isinstance(node, ast.ImportFrom):
+        return [it.asname or it.name for it in node.names]
+    if name := getattr(node, "name", None):
+        return [getattr(name, "id", name)]  # that of a `type` statement is a node
+    return [next(chains_in(it), ("",))[0] for it in assigned_by(node)]
+
+
+def globals_of(node: ast.stmt) -> set[tuple[str, ...]]:
+    """The chains that a statement reads, unlike the local variables of its functions."""
+    try:
+        with _parsing:
+            return uses(compile(ast.Module([node], []), "", "exec", dont_inherit=True)).globals
+    except (SyntaxError, ValueError, RecursionError):  # it is valid only in its function
+        return set(chains_in(node))
+
+
+def chains_in(node: ast.AST) -> Iterator[tuple[str, ...]]:
     path: list[str] = []
     while isinstance(node, ast.Attribute):
         path.insert(0, node.attr)
@@ -212,16 +243,16 @@ def _chains_in(node: ast.AST) -> Iterator[tuple[str, ...]]:
     if isinstance(node, ast.Name):
         yield (node.id, *path)
     for child in ast.iter_child_nodes(node):
-        yield from _chains_in(child)
+        yield from chains_in(child)
 
 
-def _parse(source: str, name: str, pytest_hook: Any) -> _File:
+def _parse(source: str, name: str, pytest_hook: Any) -> File:
     # In Python 3.11, `ast.parse` can fail if two threads are in it.
     with _parsing:
         return _cached_file(source, name, pytest_hook)
 
 
-_cached_file = functools.lru_cache(maxsize=16)(_File)
+_cached_file = functools.lru_cache(maxsize=16)(File)
 _parsing = threading.RLock()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(

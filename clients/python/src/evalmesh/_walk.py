@@ -11,7 +11,6 @@ A tape must replay on other machines and under mocks. What differs there is kept
 """
 
 import builtins
-import contextlib
 import dataclasses
 import decimal
 import enum
@@ -20,29 +19,32 @@ import hashlib
 import importlib.util
 import inspect
 import os
-import re
 import sys
 import types
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from . import _classes, _codecs, _decorators, _held, _kinds, _libraries, _source
+from . import (
+    _classes,
+    _codecs,
+    _decorators,
+    _held,
+    _instances,
+    _kinds,
+    _libraries,
+    _source,
+    _statements,
+)
 from ._arrays import Buffer
 from ._bindings import ABSENT, TOOL, Bindings
 from ._constants import SECRET, Texts
 from ._kinds import public_name
 from ._project import Home
 from ._values import (
-    BUILT_IN,
     SCALARS,
     SETS,
     attributes,
-    content,
-    field_names,
-    hidden,
-    is_text,
-    type_arguments,
 )
 from ._way import Way
 
@@ -73,6 +75,11 @@ class Walk:
         """Whether the code uses the context of `decimal`, and the state of `random`."""
         self.followed: list[Any] = []
         """The classes, functions and modules whose code the last digest has."""
+        self.variables: dict[tuple[int, str], dict[str, Any] | None] = {}
+        """Each global with its scope, or with `None` if it does not matter how it was made."""
+        self.packages: set[str] = set()
+        """Those of the modules, classes and functions that the code names."""
+        self._left_out = 0
         self.enums: dict[type, None] = {}
         self.sentinels: dict[object, str] = {}
         """Where each `object()` was found. They can be told apart only within one digest."""
@@ -125,7 +132,7 @@ class Walk:
 
     def value(self, value: Any, way: Way) -> str:
         try:
-            return self._value(value, way)
+            return self.inner(value, way)
         except RecursionError:
             return self.leave_out(way)
 
@@ -150,7 +157,7 @@ class Walk:
         name = way.name.rpartition(".")[2]
         if self._tool and value is self._tool and name == value.__name__:
             # The code calls the function itself, so its defaults are no arguments of the tool.
-            return self._value(value, way) + self._defaults(value)
+            return self.inner(value, way) + self._defaults(value)
         if self.texts.is_secret(name, value):
             if value == "":
                 # It may be no secret, as with `PAD_TOKEN`, and then differs from `None`.
@@ -159,9 +166,10 @@ class Walk:
         if not way.by_content and self.texts.may_be_secret(name, value):
             self.leave_out(way)
             return SECRET
-        return self._value(value, way)
+        return self.inner(value, way)
 
     def leave_out(self, way: Way) -> str:
+        self._left_out += 1
         if not way.is_quiet and not self.is_quiet:
             self.unfollowed[way.name] = None
         return "?"
@@ -214,7 +222,8 @@ class Walk:
         if self.has_code:
             self._last.append(follow)
 
-    def _value(self, value: Any, way: Way) -> str:
+    def inner(self, value: Any, way: Way) -> str:
+        """As `value`, for a part of another one. If that contains itself, all of it is left out."""
         kind = type(value)
         if kind is str:
             return self.texts.describe(value)
@@ -239,7 +248,7 @@ class Walk:
             if kind in SETS:
                 # The numbers of functions and classes must not depend on the order of hashes.
                 items = sorted(items, key=_kinds.order_in_set)
-            return f"{kind.__name__}{[self._value(item, way) for item in items]}"
+            return f"{kind.__name__}{[self.inner(item, way) for item in items]}"
         if issubclass(kind, types.ModuleType):
             return self._module(value, way)
         if issubclass(kind, type):
@@ -249,7 +258,7 @@ class Walk:
                 return _classes.annotation(self, value, way)
             except NameError:  # a lazy alias or bound with a name that only type checkers have
                 return self.leave_out(way)
-        return self._callable(value, way) or self._instance(value, way)
+        return self._callable(value, way) or _instances.describe(self, value, way)
 
     def _later(self, value: Any, describe: Callable[[], str], is_last: bool = False) -> str:
         self.has_project_code = True
@@ -321,30 +330,31 @@ class Walk:
             if self._has_key(inner) and not isinstance(bound, type):
                 self.follow_code_in(bound)
                 bound = type(bound)
-            return f"method({self._value(value.__func__, way)}, {self._value(bound, owner)})"
+            return f"method({self.inner(value.__func__, way)}, {self.inner(bound, owner)})"
         if kind in (functools.partial, functools.partialmethod):
             given = way.to(way.name, way.by_content)
-            arguments = self._value(value.args, given) + self.values(value.keywords, given)
+            arguments = self.inner(value.args, given) + self.values(value.keywords, given)
             arguments += _decorators.titles(self, vars(value), way)
-            return f"partial({self._value(value.func, way)}, {arguments}{list(value.keywords)})"
+            return f"partial({self.inner(value.func, way)}, {arguments}{list(value.keywords)})"
         if kind in (staticmethod, classmethod):
-            return f"{kind.__name__}({self._value(value.__func__, way)})"
+            return f"{kind.__name__}({self.inner(value.__func__, way)})"
         if issubclass(kind, property):
             held = {it: self.bindings.attribute(value, it) for it in attributes(value)}
             added = "" if kind is property else self._class(kind, way) + self.values(held, way)
-            return f"property({self._value((value.fget, value.fset, value.fdel), way)}){added}"
+            return f"property({self.inner((value.fget, value.fset, value.fdel), way)}){added}"
         if kind in (functools.cached_property, functools.singledispatchmethod):
-            return self._value(getattr(value, "dispatcher", value.func), way)
+            return self.inner(getattr(value, "dispatcher", value.func), way)
         if kind is types.FunctionType:
             return self._function(value, way)
         if inspect.isbuiltin(value) or isinstance(value, _classes.NATIVE):
             bound = getattr(value, "__self__", None)
             self._note_extension(_kinds.module_name(value))
-            if bound is None or isinstance(bound, type | types.ModuleType):
+            is_of_library = isinstance(bound, type) and not self.home.has_class(bound)
+            if bound is None or is_of_library or isinstance(bound, types.ModuleType):
                 return public_name(value)
             if way.by_content:
                 self.bindings.content(bound)
-            return f"{value.__name__} of {self._value(bound, way)}"
+            return f"{value.__name__} of {self.inner(bound, way)}"
         wrapped = _kinds.wrapped_by(value)
         if callable(wrapped) and not self.home.has_class(kind):
             if kind.__name__ == "_lru_cache_wrapper" and _decorators.is_own(self, wrapped):
@@ -359,7 +369,7 @@ class Walk:
                 else ""
             )
             settings += self._mentioned_attributes(held, way) + _decorators.titles(self, held, way)
-            return f"{public_name(kind)}({self._value(wrapped, way)}){settings}"
+            return f"{public_name(kind)}({self.inner(wrapped, way)}){settings}"
         if kind.__name__ != "ufunc":
             return None
         # `numpy.frompyfunc` makes one of any function.
@@ -475,6 +485,7 @@ class Walk:
             return ""  # the body of a class reads its own
         self._scopes[id(names)] = names
         self._read.add((id(names), name))
+        self.variables[id(names), name] = None
         if (id(names), name) in self._assigned:
             self.state.append(names.get(name))
             return self.leave_out(way)
@@ -491,7 +502,11 @@ class Walk:
         if value is ABSENT or name == "__name__":
             return ""
         origin = _kinds.first_name(value, names) if type(value) is object else ""
-        return f"{name}={origin}{self._attributes(value, chain[1:], way)}"
+        self.packages.add(_kinds.package_of(value))
+        left_out, text = self._left_out, self._attributes(value, chain[1:], way)
+        if callable(value) or self._left_out == left_out and not _statements.is_plain(value):
+            self.variables[id(names), name] = names
+        return f"{name}={origin}{text}"
 
     def _attributes(self, value: Any, chain: tuple[str, ...], way: Way) -> str:
         if not chain or not issubclass(type(value), types.ModuleType):
@@ -552,45 +567,3 @@ class Walk:
         return self.home.has_file(
             package, spec.origin if spec.has_location else next(directories, None)
         )
-
-    def _instance(self, value: Any, way: Way) -> str:
-        kind = type(value)
-        if _held.is_machinery(kind):
-            if _held.is_variable(kind) and not way.by_content:
-                self.leave_out(way)
-                self.state.append(held := _held.present(value))
-                self.bindings.check(lambda: _held.present(value) is held)
-            start = _held.initializer(value)
-            return self._value(start, way) if start else "harmless"
-        if kind is re.Pattern:
-            return f"pattern{self._value((value.pattern, value.flags), way)}"
-        if issubclass(kind, enum.Enum):
-            return f"{self._class(kind, way)}({self._value(value.value, way.to(way.name, True))})"
-        name, codec = self._class(kind, way), _codecs.of(kind)
-        with contextlib.suppress(TypeError):
-            if codec and (way.by_content or not _kinds.is_mutable(codec.name)):
-                return f"{codec.name}{self._value(codec.encode(value), way.to(way.name, True))}"
-            if is_text(kind):
-                added = self.values(hidden(value), way) if hidden(value) else ""
-                return name + self._value(str(value), way) + added
-            is_zone = issubclass(kind, _classes.ZONE) and not self.home.has_class(kind)
-            if way.by_content and is_zone and " at 0x" not in repr(value):
-                return repr(value)
-            is_open = bool(field_names(kind)) or issubclass(kind, BUILT_IN)
-            if _kinds.is_frozen(kind) or (
-                way.by_content and (is_open or self.home.has_class(kind))
-            ):
-                state = content(value) if is_open else None
-                name += self.values(given, way) if (given := type_arguments(value)) else ""
-                if field_names(kind):
-                    return name + self.values({**attributes(value), **(state or {})}, way)
-                return name + self._value(state, way) + self.values(attributes(value), way)
-        if way.by_content and _classes.is_field(value):
-            return self.values(_classes.settings_of_field(value), way)
-        if _classes.is_no_default(value) or way.by_content and _classes.is_marker(value):
-            return f"{name}?"
-        self.follow_code_in(value)
-        wrapped = _kinds.wrapped_by(value)
-        if callable(wrapped):
-            name += _decorators.arguments(self, value, way)
-        return name + (self._value(wrapped, way) if callable(wrapped) else "") + self.leave_out(way)
