@@ -7,8 +7,8 @@ const SECRET_VARIABLE = /(^|_)(KEY|APIKEY|TOKEN|SECRET|PASSWORD|PASSWD|PASS|CRED
 const SECRET_NAME =
   /(API_?KEY|(ACCESS|SECRET|PRIVATE)_KEY|SECRET|PASSW(OR)?D|(API|ACCESS|AUTH|BEARER)_TOKEN)$/;
 const KEY_SHAPE = /\b(sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_|AKIA|AIza)[\w-]{16,}/g;
-/** A name such as `hf_wikitext_103_train_split` only begins like a key. */
-const WORDS = /^[a-z]+(?:[_-][a-z\d]{1,15})+$/;
+/** A name such as `hf_wikitext_103_train_split` lacks this, and only begins like a key. */
+const LONG_RUN = /[^\W_]{16}|^AIza/;
 /** A base URL of the model proxy, which is another one in each run. Its settings are in Base64. */
 const PROXY = /http:\/\/[\w.-]+:\d+\/proxy\/\w+\.([\w-]{8,})\/(?:openai\/v1|\w+)\/?/g;
 /** A header that was made from a key which is not set. */
@@ -49,7 +49,7 @@ export class Texts {
         if (!/^\p{L}+$/u.test(value)) text = text.replaceAll(value, replacement);
       }
     }
-    text = text.replace(KEY_SHAPE, (it) => (WORDS.test(it) ? it : SECRET));
+    text = text.replace(KEY_SHAPE, (it) => (LONG_RUN.test(it) ? SECRET : it));
     const placeless = withoutRoot(text, this.#root);
     this.hasRoot ||= placeless !== text;
     return JSON.stringify(placeless);

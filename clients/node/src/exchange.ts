@@ -250,7 +250,7 @@ export class Exchange {
       const wasConnected = this.#response !== undefined;
       this.#hangUp();
       const mayRun = this.question.policy !== "replay" && this.question.policy !== "once";
-      if (mayRun && hasKind(error, "too_large")) {
+      if (mayRun && (hasKind(error, "too_large") || /recursion limit/.test(messageOf(error)))) {
         const why = messageOf(error);
         warnOnce(`\`${this.#tool.name}\` is not cached, since its call is too large: ${why}`);
         return undefined;

@@ -28,6 +28,8 @@ export interface Facts {
 const MAX_TEXTS = 2000;
 /** The functions that Node, Jest and compilers put around a CommonJS module. */
 const AROUND_MODULE = /^(Script|Closure|Closure \(Object\.<anonymous>\))$/;
+/** A function without a name that has more variables is taken for the body of a bundle. */
+const MAX_OF_FACTORY = 4;
 const factsByFunction = new WeakMap<object, Facts>();
 const parametersByFunction = new WeakMap<object, string[]>();
 const MAX_WRAPPERS = 3;
@@ -70,7 +72,11 @@ export function namesIn(value: object, levels = MAX_WRAPPERS): string[] {
 export function belowTopLevel(scopes: Scope[]): Scope[] {
   const module = scopes.findIndex((it) => it.description === "Module");
   if (module >= 0) return scopes.slice(0, module);
-  return scopes.slice(0, scopes.findLastIndex((it) => !AROUND_MODULE.test(it.description)) + 1);
+  const outermost = scopes.findLastIndex((it) => it.description !== "Script");
+  const isInner = ({ description, object }: Scope, index: number) =>
+    !AROUND_MODULE.test(description) ||
+    (index < outermost && Object.keys(object).length <= MAX_OF_FACTORY);
+  return scopes.slice(0, scopes.findLastIndex(isInner) + 1);
 }
 
 /** Whether a scope is that of an enclosing function, and not the top level of a module. */
@@ -78,4 +84,11 @@ export function isCaptured(scope: Scope, scopes: Scope[]): boolean {
   // The outermost function may be the one around a module.
   const inner = scopes.filter((it) => it.description !== "Script").slice(0, -1);
   return scopes.indexOf(scope) <= inner.findLastIndex((it) => it.description.startsWith("Closure"));
+}
+
+/** What tells the scope of a variable from the others of its script. */
+export function scopeOf(name: string, scopes: Scope[]): string | undefined {
+  const scope = scopes.find((it) => name in it.object);
+  if (!scope || scope.description === "Module") return scope?.description;
+  return `${scope.description} ${scopes.length - scopes.indexOf(scope)}`;
 }

@@ -73,7 +73,12 @@ export class Held {
   /** For a value that the code may change, such as a registry or a cache. */
   noteState(value: unknown, name: string): void {
     if (this.#walk.isTaped) return;
-    if (typeof value === "function" && this.#walk.hasOwn(value)) this.#last.add(value);
+    if (typeof value === "function" && this.#walk.hasOwn(value) && !this.#last.has(value)) {
+      this.#last.add(value);
+      // A registry may put a closure of its own around what it is given.
+      const wrapped = this.#capturedBy(value).filter((it) => typeof it === "function");
+      for (const it of wrapped) this.noteState(it, name);
+    }
     if (typeof value === "object" && value !== null) this.#begin(value, name, true);
   }
 
@@ -154,6 +159,7 @@ export class Held {
   /** What a function has captured of a constructor or method. */
   #capturedBy(value: object): unknown[] {
     const scopes = belowTopLevel(this.#inspector.internals(value).scopes);
-    return scopes.flatMap((it) => Object.values(it.object));
+    const uses = usesIn(this.#inspector, factsOf(this.#inspector, value));
+    return uses.map(({ path: [name] }) => scopes.find((it) => name in it.object)?.object[name]);
   }
 }

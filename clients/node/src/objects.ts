@@ -20,9 +20,10 @@ const OF_PROCESS = new Set(
   platform ppid release report sourceMapsEnabled stderr stdin stdout throwDeprecation title
   traceDeprecation version versions`.split(/\s+/),
 );
-const PROTOTYPES = [Object, Array, String, Number, BigInt, Date, Map, Set, RegExp, Promise].map(
-  (it) => it.prototype as object,
-);
+const PROTOTYPES = [
+  ...[Object, Array, String, Number, BigInt, Boolean, Date, Map, Set, RegExp, Promise, Function],
+  ...[Error, Uint8Array, Float32Array, Float64Array, ArrayBuffer, Buffer, URL],
+].map((it) => it.prototype as object);
 const CHANGES = new Set("push pop shift unshift splice set add delete clear".split(" "));
 
 export function nameOf(value: object): string {
@@ -76,6 +77,8 @@ export function addedTo(prototype: object, text: string): (string | symbol)[] {
     const own: Record<string, unknown> = { ...Object.getOwnPropertyDescriptor(prototype, key) };
     if (!("value" in own)) return [own.get, own.set].some((it) => it && !isIn(text, it));
     if (!isIn(text, own.value)) return true;
+    // A decorator may have given it properties.
+    if (key !== "constructor" && Object.keys(own.value as object).length > 0) return true;
     // It may be another name for one of several methods.
     return typeof key === "string" && key !== "constructor" && nameOf(own.value as object) !== key;
   });
@@ -115,9 +118,8 @@ export function staticsOf(value: object, text: string): [string, unknown][] {
   const added = addedTo(value, text).filter((key) => {
     if (typeof key !== "symbol") return !OF_FUNCTIONS.includes(key);
     if (typeof memberOf(value, key) !== "object") return true;
-    // Compilers and libraries keep their own data under symbols.
-    const isEnumerable = Object.prototype.propertyIsEnumerable.call(value, key);
-    return isEnumerable && !/metadata/i.test(String(key));
+    // Compilers give each decorated class an object for metadata.
+    return Reflect.ownKeys(memberOf(value, key) ?? {}).length > 0;
   });
   const keys = new Set([...Object.keys(value), ...added]);
   return Array.from(keys, (key) => [String(key), memberOf(value, key)]);
@@ -154,7 +156,7 @@ export function changes(method: string): boolean {
 
 /** Whether a method of this name makes a collection a queue, and not a registry. */
 export function drains(method: string): boolean {
-  return ["pop", "shift", "splice"].includes(method);
+  return ["pop", "shift"].includes(method);
 }
 
 /** What a collection, module or other object holds. */

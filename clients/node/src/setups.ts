@@ -12,9 +12,11 @@ import { fileURLToPath } from "node:url";
 
 import type { Inspector } from "./inspector.js";
 
-const IMPORT = /(?<!`)\bimport\s+([\w$\s,{}*]+?)\s*from\s*["']((?:@[^/]+\/)?[\w.-]+)/g;
-const REQUIRE = /(\{[\w$\s,:]+\}|(?<![\w$])[\w$]+)\s*=\s*[\w.(]*require\(["']((?:@[^/]+\/)?[\w.-]+)/g;
-const VERB = /^(set|register|add|use|config|extend|mixin|locale|install|enable|update|define)/;
+const IMPORT = /(?<!`)\bimport\s+([\w$\s,{}*]+?)\s*from\s*["'](?:node:)?((?:@[^/]+\/)?[\w.-]+)/g;
+const REQUIRE = /(\{[\w$\s,:]+\}|(?<![\w$])[\w$]+)\s*=\s*[\w.(]*require\(["'](?:node:)?((?:@[^/]+\/)?[\w.-]+)/g;
+const VERB =
+  /^(set|register|add|use|config(ure)?|extend|mixin|locale|enable|update|define)(?![a-z])/;
+const TIMER = /^set(Timeout|Interval|Immediate)/;
 /** The start of a statement that calls or assigns something, also as compilers write it. */
 const STATEMENT = /(?:^|[;{}])[ \t]*(?:\(0, )?([\w$][\w$.]*)\)?(?:\[[^\]\n]*\])? *(\(|=(?![=>]))/gm;
 /** A class with its own settings. */
@@ -52,7 +54,8 @@ function inFile(url: string): SetUp[] {
   return found;
 }
 
-function inText(text: string): SetUp[] {
+function inText(source: string): SetUp[] {
+  const text = source.replace(/(?:^[ \t]*\/?\*|(?<!\S)\/\/).*/gm, "");
   const libraries = new Map<string, string>();
   for (const [, names = "", library = ""] of [...text.matchAll(IMPORT), ...text.matchAll(REQUIRE)]) {
     for (const name of words(names)) libraries.set(name, library);
@@ -61,7 +64,8 @@ function inText(text: string): SetUp[] {
   for (const [, path = "", action] of [...text.matchAll(STATEMENT), ...text.matchAll(CLONE)]) {
     const steps = words(path);
     const library = libraries.get(steps[0] ?? "");
-    const isChange = action === "(" ? VERB.test(steps.at(-1) ?? "") : steps.length > 1;
+    const last = steps.at(-1) ?? "";
+    const isChange = action === "(" ? VERB.test(last) && !TIMER.test(last) : steps.length > 1;
     if (library && isChange) found.push({ library, name: path });
   }
   for (const name of text.match(DECORATORS)?.flatMap(words) ?? []) {

@@ -13,13 +13,13 @@ import { inspect, parseArgs, types } from "node:util";
 import { Worker } from "node:worker_threads";
 
 import { SECRET, Texts } from "./constants.js";
-import { type Facts, belowTopLevel, factsOf, isCaptured, usesIn } from "./facts.js";
+import { type Facts, belowTopLevel, factsOf, isCaptured, scopeOf, usesIn } from "./facts.js";
 import { Held } from "./held.js";
 import type { Inspector, Internals, Scope } from "./inspector.js";
 import { addedTo, changes, classOf, drains, exportedName, isCollection } from "./objects.js";
 import { isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
 import { addedToProcess, isMethodIn, isOfRuntime, mixinsOf, ownerOf } from "./objects.js";
-import { builtInMembers, memberOf } from "./objects.js";
+import { builtInMembers } from "./objects.js";
 import { type Home, pathInPackage } from "./project.js";
 import { setUpsOf } from "./setups.js";
 import type { Path, Use } from "./source.js";
@@ -63,7 +63,7 @@ export const tools = new WeakMap<object, { name: string; label: () => string; fo
 /** In a bundle, libraries look like the project's code. */
 const MAX_VALUES = 2000;
 /** How many functions of a library may lie between a wrapper and the function that it wraps. */
-const MAX_WRAPPERS = 3;
+const MAX_WRAPPERS = 6;
 /** How many may be composed to one that the code names, as in a long pipeline. */
 const MAX_COMPOSED = 64;
 const OF_TOOL = ["options", "sample", "forget", "answer"];
@@ -228,7 +228,7 @@ export class Walk {
     if (isNative(this.#facts(value).text)) return this.#later(value, () => this.#bound(value, way));
     const library = this.#libraryOf(value);
     if (!library) return this.#later(value, () => this.#code(value, way));
-    if (!this.#isQuiet && library !== "node") this.#libraries.add(library);
+    if (!this.#isQuiet) this.#libraries.add(value === inspect ? "util" : library);
     const wrapped = () => this.#wrapped(value, way, new Set()).join();
     const describe = () => `${this.#label(value)}(${wrapped()})${this.#notes(value, way)}`;
     return this.#later(value, describe);
@@ -346,7 +346,7 @@ export class Walk {
     const facts = this.#facts(value);
     if (levels === 0 || isNative(facts.text)) return false;
     const hasOwn = (it: unknown) => typeof it === "function" && this.#hasOwn(it, levels - 1);
-    return (facts.wrapsOwn ??= this.#given(value).some(([, it]) => hasOwn(it)));
+    return (facts.wrapsOwn ??= this.#given(value).flat(2).some(hasOwn));
   }
 
   #isOwn(value: object): boolean {
@@ -362,7 +362,7 @@ export class Walk {
     const uses = this.#uses(facts);
     if (facts.text.includes("import.meta")) this.#texts.hasRoot = true;
     for (const { path } of uses.filter((it) => it.isAssigned)) {
-      const scope = scopes.find((it) => path[0] in it.object)?.description;
+      const scope = scopeOf(path[0], scopes);
       this.#assigned.add(placeOf(facts, { name: path.join("."), scope }));
     }
     const user = { ...way, skipsCaptured: way.skipsCaptured && !this.#isWrapper(uses, scopes) };
@@ -440,7 +440,7 @@ export class Walk {
     const scope = scopes.find((it) => name in it.object);
     if (!scope) return this.#global(path, facts);
     const skipsCaptured = user.skipsCaptured && isCaptured(scope, scopes);
-    const way = { name, skipsCaptured, scope: scope.description };
+    const way = { name, skipsCaptured, scope: scopeOf(name, scopes) };
     return this.#follow(scope.object[name], path.slice(1), facts, way);
   }
 
@@ -468,7 +468,14 @@ export class Walk {
     if (!property || value === undefined) return "";
     if (!property.enumerable && property.configurable && Object(value) === value) {
       if (name === "Reflect" && path.includes("Metadata")) return this.#leaveOut(path);
-      return name === "console" ? "" : this.#extension(memberOf(value as object, rest[0] ?? ""));
+      if (name === "console") return "";
+      const member = Object.getOwnPropertyDescriptor(value, rest[0] ?? "");
+      // No constant of the runtime can be changed.
+      const isAdded = member?.writable && member.enumerable && typeof member.value !== "function";
+      if (!isAdded && /^[A-Z][a-z]|^(JSON|URL|DOM)/.test(name)) return this.#extension(member?.value);
+      if (!isAdded && typeof value === "function") return this.#extension(value);
+      if (!isPlain(value as object) && typeof value !== "function") return "";
+      return this.#follow(isAdded ? { ...(value as object) } : value, rest, facts, { name });
     }
     if (typeof value === "function" && property.configurable) {
       if (name === "fetch") return this.#fetch(value);
@@ -498,6 +505,7 @@ export class Walk {
 
   #import(name: string, facts: Facts): string {
     if (!name) return this.#leaveOut("import()");
+    if (!this.#isQuiet) this.#libraries.add(name.split("/", name[0] === "@" ? 2 : 1).join("/"));
     facts.imports ??= new Map();
     if (!facts.imports.has(name)) {
       facts.imports.set(name, this.#home.isLibrary(name, this.#url(facts)));
@@ -571,7 +579,7 @@ export class Walk {
     let uses = this.#uses(facts).filter((it) => it.path[0] === "this");
     if (uses.length === 0) return "";
     if (isModule(owner)) {
-      if (!library && facts.text.includes("this[")) return this.#captured(owner, way);
+      if (!library && /this\[|= ?this(?![.\w])/.test(facts.text)) return this.#captured(owner, way);
       // The `this` of a constructor function is not its module.
       uses = uses.filter(({ path: [, key] }) => !library && key !== undefined && key in owner);
     } else if (library) {

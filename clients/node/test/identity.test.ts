@@ -34,6 +34,9 @@ async function isHit(made: Tool<[], unknown> | Promise<Tool<[], unknown>>): Prom
 
 // `USED` and `UNUSED` are the places of edits. `f` returns `USED`.
 const PROGRAMS = [
+  `class A { m() {} } A.prototype.m.n = USED; const f = () => new A().m.n;`,
+  `Math.N = USED; const f = () => Math.N;`,
+  `const model = "hf_Mistral-7B-Instruct-vUSED"; const f = () => Number(model.at(-1));`,
   `const n = USED; const f = () => { for (let n = 0; n < 1; n++); ((n) => (n = 3))(); return n; };`,
   `String.prototype.added = () => USED; const f = () => "".added();`,
   `Math.added = () => USED; const f = () => Math.added();`,
@@ -127,6 +130,9 @@ const PROGRAMS = [
 
 /** Code behind a mutable object, which counts although the tool has `key: null`. */
 const HELD = [
+  `class A { all = []; add(g) { this.all.push(() => g()); } remove() { this.all.splice(0); } }
+   const a = new A(); a.add(() => USED); const f = () => a.all[0]();`,
+  `import { last } from "library"; const all = [last(() => USED)]; const f = () => all[0]();`,
   `const rules = new Map([[() => USED, 0]]); const f = () => [...rules][0][0]();`,
   `class M extends Map {} const m = new M(); m.g = () => USED; const f = () => m.g();`,
   `class A { static one = new A(); } A.one.g = () => USED; const f = () => A.one.g();`,

@@ -206,6 +206,10 @@ FOLLOWED = {
     "sentinel for others": "B, C = object(), object()\nA = «B|C»" + USE,
 }
 KEPT = {
+    "secret in a statement": "@library.hide(api_key='«a|b»')\ndef A(): pass" + USE,
+    "size of a semaphore": "A = threading.Semaphore(«1|2»)" + USE,
+    "wrapped tool with a version": "def b(): return «1|2»\n"
+    "A = functools.partial(tool(version=1)(b))" + USE,
     "global with the name of a parameter": "b = «1|2»\ndef A(b): return b" + USE,
     "way to a constant": "A = «2|1 + 1»" + USE,
     "size of a cache": "V = «1|2»\n@functools.lru_cache(V)\ndef A(): pass" + USE,
@@ -231,6 +235,7 @@ KEPT = {
 }
 # These edits count, except on a tape.
 LOCAL = [
+    "setattr(library.Step, 'b', lambda _: «1|2»)\nA = lambda: library.Agent().tools[0].b()" + USE,
     "@library.register\nclass B: b = «1|2»\nA = library.even" + KEYED,
     "import abc\nclass A(abc.ABC): pass\nA.register(«int|str»)" + USE,
     "A = contextvars.ContextVar('a', default=lambda: «1|2»)" + KEYED,
@@ -247,6 +252,10 @@ LOCAL = [
     ),
 ]
 WARNED = [
+    (
+        "the effect of c.set_option",
+        "def b():\n import library as c\n c.set_option(1)\ndef A(a: library.Step): pass" + USE,
+    ),
     ("the effect of library.set_option", "def b(): library.set_option(1)\nA = library.even" + USE),
     ("the effect of library.Step.b", "library.Step.b = 1\nA = library.Step" + USE),
     ("C", "C = [1]\nclass A: b = C[0]\ndel A.b" + USE),

@@ -354,3 +354,26 @@ class FirstValues(dict):
 def test_what_a_dictionary_holds_counts_although_it_shows_less():
     last = tool(pure=True, name="last value")(lambda it: it.get("a")[-1])
     assert [last(FirstValues(a=[1, it])) for it in (2, 3)] == [2, 3]
+
+
+def test_a_hit_runs_no_hook_of_its_result(node):
+    made = []
+
+    @dataclasses.dataclass
+    class Report:
+        name: str
+
+        def __post_init__(self):
+            made.append(self.name)
+
+    class Page(pydantic.BaseModel):
+        title: str | None = None
+
+        def model_post_init(self, _):
+            made.append("page")
+
+    @evalmesh.tool(pure=True, key=None)
+    def hooked() -> tuple[Report, Page]:
+        return Report("report"), Page()
+
+    assert (hooked() == hooked(), made) == (True, ["report", "page"])

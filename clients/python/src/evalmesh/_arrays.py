@@ -22,6 +22,8 @@ class Buffer:
 def name_of(kind: type) -> str:
     """The name that the codec of a type would have."""
     package = str(kind.__module__).partition(".")[0]
+    if package == "pytz" and hasattr(kind, "zone"):
+        return "pytz.zone"
     if package == "numpy" and issubclass(kind, sys.modules["numpy"].generic):
         return "numpy.scalar"
     if package == "numpy" and issubclass(kind, sys.modules["numpy"].dtype):

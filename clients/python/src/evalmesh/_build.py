@@ -164,7 +164,7 @@ def _build_record(value: dict[str, Any], kind: Any, arguments: tuple[Any, ...], 
 def _restore(kind: Any, fields: dict[str, Any], hidden: dict[str, Any]) -> Any:
     attributes = {name: item for name, item in hidden.items() if name != UNSET}
     if is_model(kind):
-        record = kind.model_construct(**fields)
+        record = _construct(kind, fields)
         # The SDKs of model providers override that method, and ignore its argument for this.
         were_set = fields.keys() - hidden.get(UNSET, ())
         object.__setattr__(record, "__pydantic_fields_set__", were_set)
@@ -182,6 +182,25 @@ def _restore(kind: Any, fields: dict[str, Any], hidden: dict[str, Any]) -> Any:
         if name.startswith("__"):
             raise TypeError(f"{name} is not an attribute that can be stored")
         object.__setattr__(record, name, item)
+    return record
+
+
+def _construct(kind: Any, fields: dict[str, Any]) -> Any:
+    """A model whose `model_post_init` has not run."""
+    if not kind.__pydantic_post_init__ or kind.__pydantic_root_model__:
+        return kind.model_construct(**fields)
+    declared = {
+        name: fields[name] if name in fields else it.get_default(call_default_factory=True)
+        for name, it in kind.model_fields.items()
+    }
+    extra = {name: it for name, it in fields.items() if name not in declared}
+    record = object.__new__(kind)
+    for name, value in {
+        "__dict__": declared,
+        "__pydantic_extra__": extra if kind.model_config.get("extra") == "allow" else None,
+        "__pydantic_private__": {} if kind.__private_attributes__ else None,
+    }.items():
+        object.__setattr__(record, name, value)
     return record
 
 

@@ -71,8 +71,21 @@ def _zone_file(name: str) -> Any:
     return _dateutil().gettz(name)
 
 
+def _of_pytz(zone: Any) -> Any:
+    """It has one object for each offset that a zone has had."""
+    if not zone.zone:
+        raise TypeError(f"{zone!r} has no name")
+    return zone.zone, [key for key, it in getattr(zone, "_tzinfos", {}).items() if it is zone]
+
+
+def _pytz(content: Any) -> Any:
+    zone = importlib.import_module("pytz").timezone(content[0])
+    return zone._tzinfos[content[1][0]] if content[1] else zone
+
+
 _ZONES: dict[str, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
     "dateutil.tzutc": (lambda _: None, lambda _: _dateutil().tzutc()),
+    "pytz.zone": (_of_pytz, _pytz),
     "dateutil.tzfile": (_of_zone_file, _zone_file),
     "dateutil.tzoffset": (
         lambda it: (it.tzname(None), it.utcoffset(None)),

@@ -9,6 +9,7 @@ _SECRET_NAME = re.compile(
     r"(api_?key|(access|secret|private)_key|secret|passw(or)?d|(api|access|auth|bearer)_token)$",
     re.IGNORECASE,
 )
+_NAMED_LITERAL = re.compile(r"""\b(\w+)["']?(?:: [\w |\[\]]+)? ?[=:] ?(?:\w+\()?(["'])\S*?\2""")
 # A key has a long run of letters and digits, which a name such as "hf_wikitext_103_train" has not.
 _KEY_SHAPE = re.compile(
     r"\b((sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_)(?=[\w-]*?[^\W_]{16})|AKIA|AIza)[\w-]{16,}"
@@ -78,6 +79,11 @@ class Texts:
 
 def is_secret_name(name: str) -> bool:
     return bool(_SECRET_NAME.search(name))
+
+
+def without_secrets(source: str) -> str:
+    """Code without the literals that it gives to names such as `api_key`."""
+    return _NAMED_LITERAL.sub(lambda it: it[1] if is_secret_name(it[1]) else it[0], source)
 
 
 def _upstream(settings: str) -> str:

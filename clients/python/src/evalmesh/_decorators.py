@@ -77,7 +77,8 @@ def settings(walk: "Walk", module: str, held: Mapping[str, Any], way: "Way") -> 
         return walk.leave_out(way.to(f"the patches of {way.name}"))
     if package in _kinds.NEUTRAL_PACKAGES:
         # They may have callbacks. A mapping is a cache.
-        walk.follow_code_in([it for it in held.values() if not issubclass(type(it), Mapping)])
+        given = [it for it in held.values() if not issubclass(type(it), Mapping)]
+        walk.follow_code_in(given, is_warned=False)
         return ""
     texts = [package]
     for name, value in sorted(held.items()):
@@ -128,6 +129,7 @@ def constant(walk: "Walk", owner: Any, chain: tuple[str, ...], way: "Way") -> st
     held = getattr(owner, "__dict__", {})
     if is_described or name.startswith("_") or type(held.get(name)) not in (*SCALARS, bool, tuple):
         return ""
+    walk.settings.add((id(owner), name))
     return walk.values({name: walk.bindings.item(held, name)}, way)
 
 

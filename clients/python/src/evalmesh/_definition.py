@@ -28,6 +28,7 @@ Policy = Literal["normal", "read-only", "write-only", "disabled", "replay", "onc
 NO_KEY: Any = ...
 _CLASSES = ("pure", "observed", "volatile", "effectful")
 _DECIMAL_DEFAULTS = (28, decimal.ROUND_HALF_EVEN)
+_OF_ARRAYS = ("DataFrame", "Series", "ndarray")
 _STREAMS = (abc.Iterator, abc.Iterable, abc.AsyncIterator, abc.AsyncIterable)
 
 
@@ -253,6 +254,8 @@ class Definition:
         codes = list(classes.values())
         if codes:
             body["keys"] = [*body["keys"], {"@classes": sorted(it.text(is_taped) for it in codes)}]
+        if objects:
+            codes += self._add_set_ups(body, objects, is_taped)
         if code:
             codes.append(code)
         root, has_decimals = None, False
@@ -362,6 +365,14 @@ class Definition:
         kinds = {it if isinstance(it, type) else type(it) for it in objects}
         own = [it for it in kinds if self.identity.home.has_class(it) or it in _codecs.registered]
         return {it: code for it in own if (code := self.identity.code(it))}
+
+    def _add_set_ups(self, body: dict[str, Any], objects: list[Any], is_taped: bool) -> list[Code]:
+        """The code need not name a library whose objects it is given."""
+        kinds = [it for it in {*map(type, objects)} if it.__name__ in _OF_ARRAYS]
+        codes = [code for it in kinds if (code := self.identity.code(it))]
+        if not is_taped and (local := {it.local for it in codes if it.local}):
+            body["keys"] = [*body["keys"], {"@set-ups": sorted(local)}]
+        return codes
 
     def former_key(self, body: dict[str, Any]) -> str:
         """The identity and keys of version 0.1, for the entries of its tapes."""
@@ -503,7 +514,7 @@ class Definition:
 
     def encode(self, value: Any, is_item: bool = False) -> Any:
         """Raises `TypeError` if a hit would not equal the value."""
-        return _results.store(value, self._result_hint(is_item))
+        return _results.store(value, self._result_hint(is_item), self.is_shared)
 
 
 def _add_decimal_context(body: dict[str, Any]) -> None:

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from . import _classes, _former, _held, _kinds, _setups, _source
+from . import _classes, _former, _held, _kinds, _libraries, _setups, _source
 from ._bindings import Bindings
 from ._constants import Texts
 from ._errors import warn_once
@@ -248,7 +248,9 @@ class Identity:
             digest = _digest([digest, statements.of_walk()])
             for it in _setups.find(walk):
                 unfollowed.append(f"the effect of {it.name}")
-                of_libraries.update(statements.of_statement(it.names, it.statement))
+                if not it.is_in_function:
+                    of_libraries.update(statements.of_statement(it.names, it.statement))
+            _libraries.note_replaced_methods(walk)
         # Which modules are loaded depends on the tests that run.
         walk.texts.local |= dict.fromkeys(sorted(of_libraries))
         local, unknown = follow_local(walk)

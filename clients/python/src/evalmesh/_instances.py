@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, Any
 
 from . import _classes, _codecs, _decorators, _held, _kinds
+from ._constants import is_secret_name
 from ._values import (
     BUILT_IN,
     attributes,
@@ -49,9 +50,15 @@ def describe(walk: "Walk", value: Any, way: Way) -> str:
         if _kinds.is_frozen(kind) or (way.by_content and (is_open or walk.home.has_class(kind))):
             state = content(value) if is_open else None
             name += walk.values(given, way) if (given := type_arguments(value)) else ""
+            if issubclass(kind, tuple) and any(map(is_secret_name, getattr(kind, "_fields", ()))):
+                return name + walk.values(attributes(value) | value._asdict(), way)
             if field_names(kind):
                 if is_model(kind):
-                    name += str(sorted(value.model_fields_set))
+                    # A secret that is not set must not differ from one that is.
+                    state = dict.fromkeys(field_names(kind)) | (state or {})
+                    name += str(
+                        sorted(it for it in value.model_fields_set if not is_secret_name(it))
+                    )
                 return name + walk.values({**attributes(value), **(state or {})}, way)
             return name + walk.inner(state, way) + walk.values(attributes(value), way)
     if way.by_content and _classes.is_field(value):

@@ -3,6 +3,7 @@
 import contextlib
 import decimal
 import enum
+import functools
 import inspect
 import pathlib
 import sys
@@ -29,6 +30,7 @@ def setting(walk: "Walk", module: Any, chain: tuple[str, ...], way: Way) -> str 
     value = names.get(chain[0], ABSENT)
     if issubclass(type(value), types.ModuleType) and len(chain) > 1:
         return setting(walk, value, chain[1:], way)
+    walk.settings.add((id(module), chain[0]))
     if callable(value):
         walk.runs_programs |= _kinds.runs_programs(value)
         # Another tool warns itself, unless it is observed.
@@ -46,6 +48,8 @@ def setting(walk: "Walk", module: Any, chain: tuple[str, ...], way: Way) -> str 
         if chain[0] == "get_option" or not is_code and value is not ABSENT:
             walk.leave_out(Way(name))
     if is_standard or chain[0].startswith("_") or not is_setting:
+        if not callable(value) or not _held.is_stand_in(value, walk.home):
+            walk.settings.remove((id(module), chain[0]))
         return None
     return f"{name}={walk.named(walk.bindings.item(names, chain[0]), way.to(name))}"
 
@@ -56,6 +60,36 @@ def note_replacement(walk: "Walk", name: str, value: Any) -> None:
         walk.unknown[f"a mock of {name}"] = None
     elif _held.is_stand_in(value, walk.home):
         walk.local[name] = value
+
+
+def used(walk: "Walk") -> set[str]:
+    """The packages that the code names, or of which it has objects."""
+    found = walk.packages - {"", "builtins", __package__}
+    loaded = found & sys.modules.keys()
+    return found - {it for it in loaded if walk.home.has(getattr(sys.modules[it], "__dict__", {}))}
+
+
+def note_replaced_methods(walk: "Walk") -> None:
+    """Under tests, any class of these packages may have a stand-in for a method that is named."""
+    packages = used(walk)
+    if not packages or not sys.modules.keys() & {"unittest.mock", "pytest"}:
+        return
+
+    @functools.lru_cache(maxsize=1)
+    def modules(_: int) -> list[Any]:
+        return [it for name, it in list(sys.modules.items()) if name.partition(".")[0] in packages]
+
+    # A patch may load a part of a package.
+    loaded = modules(len(sys.modules))
+    walk.bindings.check(lambda: len(modules(len(sys.modules))) == len(loaded))
+    values = (it for module in loaded for it in list(getattr(module, "__dict__", {}).values()))
+    for kind in {id(it): it for it in values if issubclass(type(it), type)}.values():
+        members = vars(kind)
+        for name in members.keys() & walk.mentioned if _kinds.package_of(kind) in packages else ():
+            member = walk.bindings.item(members, name)
+            member = member.__func__ if type(member) in (staticmethod, classmethod) else member
+            if callable(member):
+                note_replacement(walk, f"{_kinds.public_name(kind)}.{name}", member)
 
 
 def warn_of_dynamic(walk: "Walk", path: str) -> None:

@@ -19,7 +19,17 @@ from typing import Any
 from . import _codecs
 from ._arrays import Buffer
 from ._build import How, Record, build
-from ._values import SETS, content, encode, field_names, hidden, is_cached_property, is_model, untag
+from ._values import (
+    SETS,
+    attributes,
+    content,
+    encode,
+    field_names,
+    hidden,
+    is_cached_property,
+    is_model,
+    untag,
+)
 
 _EXACT = "@exact"
 _COLLECTIONS = {"@tuple": tuple, "@set": set, "@frozenset": frozenset}
@@ -28,14 +38,17 @@ _CLOCK_TIMES = (datetime.datetime, datetime.time)
 _SIMPLE = (str, int, float, bool, bytes, type(None))
 
 
-def store(value: Any, hint: Any) -> Any:
-    """Raises `TypeError` if a hit would differ."""
+def store(value: Any, hint: Any, is_shared: bool = False) -> Any:
+    """Raises `TypeError` if a hit would differ. Other languages may read what `is_shared`."""
     if isinstance(value, GeneratorType | AsyncGeneratorType):
         raise TypeError(
             "it is a generator, whose calls come too late to get the tool's directory and tape; "
             "yield its items instead"
         )
     try:
+        if not is_shared and _is_made_by_code(value):
+            with contextlib.suppress(TypeError):
+                return _store_exactly(value, hint)
         return _store(value, hint)
     except RecursionError:
         raise TypeError("it contains itself") from None
@@ -51,6 +64,23 @@ def _store(value: Any, hint: Any) -> Any:
         plain = encode(value)
         if not difference(value, load(plain, hint)):
             return plain
+    return _store_exactly(value, hint)
+
+
+def _is_made_by_code(value: Any) -> bool:
+    """Whether its plain form would need a constructor, which may have effects or read the clock."""
+    kind = type(value)
+    if kind in _SIMPLE:
+        return False
+    if field_names(kind):
+        has_hook = hasattr(kind, "__post_init__") or getattr(kind, "__pydantic_post_init__", None)
+        return bool(has_hook or attributes(value)) or _is_made_by_code(content(value))
+    if isinstance(value, dict):
+        return any(map(_is_made_by_code, value.values()))
+    return isinstance(value, (list, tuple, *SETS)) and any(map(_is_made_by_code, value))
+
+
+def _store_exactly(value: Any, hint: Any) -> Any:
     exact = {_EXACT: _pack(value)}
     if change := difference(value, load(exact, hint)):
         raise TypeError(f"{change}; annotate the return type, or use `evalmesh.register_type`")

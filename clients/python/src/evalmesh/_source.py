@@ -252,7 +252,7 @@ def _parse(source: str, name: str, pytest_hook: Any) -> File:
         return _cached_file(source, name, pytest_hook)
 
 
-_cached_file = functools.lru_cache(maxsize=16)(File)
+_cached_file = functools.lru_cache(maxsize=64)(File)
 _parsing = threading.RLock()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(

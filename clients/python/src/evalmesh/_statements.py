@@ -14,14 +14,15 @@ import copy
 import functools
 import importlib.util
 import inspect
+import re
 import sys
 import types
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from . import _codecs, _kinds, _source
+from . import _codecs, _held, _kinds, _source
 from ._bindings import TOOL
-from ._constants import is_secret_name
+from ._constants import is_secret_name, without_secrets
 from ._values import SCALARS
 
 if TYPE_CHECKING:
@@ -68,6 +69,8 @@ class Statements:
         """The walk knows which code of a tool counts."""
         if type(value) in (staticmethod, classmethod, property, functools.cached_property):
             return any(self._is_tool(getattr(value, it, 0)) for it in ("__func__", "fget", "func"))
+        if id(value) in self._walk.versioned:
+            return True
         return value is self._tool or type(value) is types.FunctionType and TOOL in vars(value)
 
     def _file(self, names: Names) -> _source.File | None:
@@ -82,7 +85,7 @@ class Statements:
         for statement in file.statements.get(name) or file.statements.get("*", []):
             if isinstance(statement, ast.ImportFrom):
                 self._follow_import(names, statement, name)
-            elif not _is_secret(statement) and not _is_of_wrapper(statement, names.get(name)):
+            elif not _is_of_wrapper(statement, names.get(name)):
                 texts.append(self._describe(names, statement))
         return "\n".join(texts)
 
@@ -97,8 +100,12 @@ class Statements:
         if not (file := self._file(names)):
             return ""
         counted = self._counted(statement, names, names)
+        match statement:
+            case ast.Assign(value=ast.Call(func=ast.Call() as decorator, args=[function])):
+                if _is_neutral(decorator, names):
+                    counted = ast.copy_location(ast.Expr(function), function)
         self._pending += [(names, chain) for chain in _source.globals_of(counted)]
-        return self._walk.texts.describe(" ".join(_texts(file, counted)))
+        return self._walk.texts.describe(without_secrets(" ".join(_texts(file, counted))))
 
     def _counted(self, statement: Any, names: Names, scope: Names) -> Any:
         """Without tools, and without the decorators that only retry or cache."""
@@ -123,7 +130,7 @@ def _texts(file: _source.File, node: Any) -> Iterator[str]:
         yield node.name
         yield from map(file.text_of, [*node.decorator_list, *node.bases, *node.keywords])
         for member in node.body:
-            if not isinstance(member, ast.Pass) and not _is_secret(member):
+            if not isinstance(member, ast.Pass):
                 yield from _texts(file, member)
     elif isinstance(node, _FUNCTIONS):
         parameters = [*node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs]
@@ -136,11 +143,6 @@ def _texts(file: _source.File, node: Any) -> Iterator[str]:
         yield from (file.text_of(it) for it in (*parts, *node.body) if it)
     else:
         yield file.text_of(node)
-
-
-def _is_secret(statement: ast.stmt) -> bool:
-    chains = (next(_source.chains_in(it), ("",)) for it in _source.assigned_by(statement))
-    return any(is_secret_name(chain[-1]) for chain in chains)
 
 
 def _is_of_wrapper(statement: ast.stmt, value: Any) -> bool:
@@ -160,4 +162,6 @@ def is_plain(value: Any) -> bool:
     kind = type(value)
     if kind in (tuple, frozenset):
         return all(map(is_plain, value))
-    return value is None or kind in (*SCALARS, bool) or _codecs.of(kind) is not None
+    if _held.is_machinery(kind):
+        return True
+    return value is None or kind in (*SCALARS, bool, re.Pattern) or _codecs.of(kind) is not None

@@ -79,6 +79,10 @@ class Walk:
         """Each global with its scope, or with `None` if it does not matter how it was made."""
         self.packages: set[str] = set()
         """Those of the modules, classes and functions that the code names."""
+        self.settings: set[tuple[int, str]] = set()
+        """The attributes of libraries that count, each with the id of its owner."""
+        self.versioned: set[int] = set()
+        """The ids of the functions for which a version stands."""
         self._left_out = 0
         self.enums: dict[type, None] = {}
         self.sentinels: dict[object, str] = {}
@@ -207,7 +211,7 @@ class Walk:
         chains = {chain for text in texts for chain in _kinds.in_hint(text, names)}
         return "".join(self.variable(names, it, Way("")) for it in sorted(chains))
 
-    def follow_code_in(self, value: Any) -> None:
+    def follow_code_in(self, value: Any, is_warned: bool = True) -> None:
         """For a value that is left out. It adds nothing if its code is reached in another way."""
 
         def follow() -> str:
@@ -220,7 +224,7 @@ class Walk:
             return ""
 
         if self.has_code:
-            self._last.append(follow)
+            (self._last.append if is_warned else self._follow_last)(follow)
 
     def inner(self, value: Any, way: Way) -> str:
         """As `value`, for a part of another one. If that contains itself, all of it is left out."""
@@ -276,6 +280,7 @@ class Walk:
         if issubclass(kind, enum.Enum):
             self.enums[kind] = None
         if not is_own and not codec:
+            self.packages.add(_kinds.package_of(kind))
             if way.is_signature:
                 # Libraries move their classes between modules.
                 return f"{public_name(kind).partition('.')[0]}.{kind.__name__}"
@@ -388,10 +393,11 @@ class Walk:
                 added = vars(function).keys() - {*getattr(tool.function, "__dict__", ()), *_OF_TOOL}
                 label += self._attributes_of(function, added, way)
             if inner is None:
+                self.versioned |= {id(tool.function), id(tool.inner)}
                 if self.has_code:
                     # Its version does not stand for the methods that a caller uses on its result.
                     result = Way(way.name, by_content=True, is_quiet=True, is_signature=True)
-                    self._follow_last(lambda: self.value(tool.identity.result_hint(), result))
+                    self._pending.append(lambda: self.value(tool.identity.result_hint(), result))
                 return str(label)
 
             def describe() -> str:
