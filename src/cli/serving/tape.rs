@@ -98,7 +98,8 @@ impl Args {
             if is_installed_program {
                 continue;
             }
-            files.push(PathBuf::from(word));
+            // The second is for `npm --prefix DIR` and `make -C DIR`.
+            files.extend([PathBuf::from(word), Path::new(word).join(".env")]);
             // As in `python -m app.main` and `uvicorn app.main:api`.
             let module = word.split(':').next().unwrap_or(word).replace('.', "/");
             if index > 0 && !module.is_empty() && !module.starts_with('/') {

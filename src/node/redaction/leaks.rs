@@ -240,6 +240,9 @@ fn holds_secret(name: &str, value: &str) -> bool {
     let is_variable = !name.contains(char::is_lowercase);
     let name = normalized(name);
     let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '_');
+    if name.contains("WEBHOOK") && value.starts_with("https://") {
+        return value.rsplit('/').next().is_some_and(|it| it.len() >= 16 && has_digit(it));
+    }
     let (start, last) = name.rsplit_once('_').unwrap_or(("", name));
     // `SERPAPI_KEY` is a secret, and `SORT_KEY` is not.
     if last == "KEY" && !start.is_empty() && value.len() >= 16 {

@@ -28,7 +28,7 @@ pub(super) fn learn_arguments(arguments: &Any) {
             // `password` has a phrase.
             if let Some(text) = value.as_str()
                 && (Redaction::default().is_secret_field(name) || name == "pass")
-                && text.contains(|it: char| it.is_ascii_digit())
+                && is_no_label(text)
             {
                 Redaction::learn(name, text.trim_start_matches("Bearer "));
             }
@@ -39,11 +39,17 @@ pub(super) fn learn_arguments(arguments: &Any) {
     serde_json::to_value(arguments).iter().for_each(search);
 }
 
+/// A label is a phrase, or a word such as "Contraseña".
+fn is_no_label(text: &str) -> bool {
+    let is_long_word = text.len() >= 12 && text.bytes().all(|it| it.is_ascii_graphic());
+    is_long_word || text.contains(|it: char| it.is_ascii_digit())
+}
+
 /// Takes the password in `auth=(user, password)`.
 fn learn_login(name: &str, value: &Json) {
     if let Some([_, Json::String(password)]) = value.as_array().map(Vec::as_slice)
         && ["auth", "password"].iter().any(|it| name.ends_with(it))
-        && password.contains(|it: char| it.is_ascii_digit())
+        && is_no_label(password)
     {
         Redaction::learn("password", password);
     }

@@ -16,6 +16,8 @@ const TEMPLATES: [&str; 5] = ["dist", "example", "sample", "template", "vault"];
 pub(super) struct Dotenv {
     dirs: Vec<PathBuf>,
     pub(super) assignments: Vec<Assignment>,
+    /// One that a password manager feeds. Reading it would take its content from the program.
+    pub(super) pipe: Option<PathBuf>,
 }
 
 pub(super) struct Assignment {
@@ -50,7 +52,8 @@ impl Dotenv {
         let files = entries.map(|entry| entry.path()).chain(below.iter().chain(named).cloned());
         let files: BTreeSet<_> = files.filter(is_env_file).collect();
         let assignments = files.iter().flat_map(|file| read_file(file)).collect();
-        Self { dirs: dirs.to_vec(), assignments }
+        let is_pipe = |it: &PathBuf| fs::metadata(it).is_ok_and(|it| !it.is_file() && !it.is_dir());
+        Self { dirs: dirs.to_vec(), assignments, pipe: files.into_iter().find(is_pipe) }
     }
 
     pub(super) fn find(&self, name: &str) -> Found<'_> {
@@ -90,8 +93,8 @@ fn read_file(file: &Path) -> Vec<Assignment> {
         let Some((name, value)) = parse(line) else { continue };
         assignments.retain(|earlier| earlier.name != name);
         if !value.is_empty() {
-            let (name, value) = (name.to_owned(), value.to_owned());
-            assignments.push(Assignment { file: file.to_owned(), name, value });
+            let value = value.replace("\\\"", "\"").replace("\\'", "'");
+            assignments.push(Assignment { file: file.to_owned(), name: name.to_owned(), value });
         }
     }
     assignments
@@ -111,9 +114,28 @@ fn parse(line: &str) -> Option<(&str, &str)> {
     };
     let value = value.trim();
     let value = match value.chars().next() {
-        Some(quote @ ('"' | '\'' | '`')) => value[1..].split(quote).next()?,
+        Some(quote @ ('"' | '\'' | '`')) => {
+            let mut ends = value.match_indices(quote).skip(1).map(|(at, _)| at);
+            &value[1..ends.find(|at| !value[..*at].ends_with('\\')).unwrap_or(value.len())]
+        }
         Some('#') => "",
         _ => value.split(" #").next()?.split("\t#").next()?.trim(),
     };
     Some((name, value))
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pipe_is_noted_and_an_escaped_quote_ends_no_value() {
+        let dir = tempfile::tempdir().unwrap();
+        let pipe = dir.path().join(".env");
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        fs::write(dir.path().join(".env.local"), r#"A="b\"c" # d"#).unwrap();
+        let dotenv = Dotenv::read(&[dir.path().to_owned()], &[], &[]);
+        assert!(matches!(dotenv.find("A"), Found::One(it) if it.value == "b\"c"));
+        assert_eq!(dotenv.pipe, Some(pipe));
+    }
 }

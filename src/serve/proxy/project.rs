@@ -25,7 +25,11 @@ pub(super) fn files(dirs: &[PathBuf]) -> Vec<PathBuf> {
     let mut queue: VecDeque<PathBuf> = dirs.iter().cloned().collect();
     let (mut seen, mut files) = (BTreeSet::new(), Vec::new());
     while let Some(dir) = queue.pop_front().filter(|_| seen.len() < MAX_DIRECTORIES) {
-        let is_foreign = || [".git", "pyvenv.cfg"].iter().any(|mark| dir.join(mark).exists());
+        // The `.git` of a submodule is a file too, but that is a part of the project.
+        let git = dir.join(".git");
+        let is_foreign = || {
+            git.is_dir() || read(&git).contains("/worktrees/") || dir.join("pyvenv.cfg").exists()
+        };
         if !seen.insert(dir.clone()) || !dirs.contains(&dir) && is_foreign() {
             continue;
         }
@@ -88,6 +92,7 @@ pub(super) fn search<'a>(
             || SCRIPTS.iter().any(|it| file.ends_with(it))
     };
     let mut found = InCode::default();
+    let mut tried = BTreeSet::new();
     for file in files.filter(is_source).take(MAX_SOURCES) {
         let text = read(file);
         for &variable in variables {
@@ -100,6 +105,9 @@ pub(super) fn search<'a>(
             }
         }
         for path in text.lines().flat_map(env_files_in).chain(in_named_directories(&text)) {
+            if !tried.insert((file.parent(), path.clone())) {
+                continue;
+            }
             // The code may start from any directory above itself. The nearest is likeliest.
             let mut starts = file.ancestors().map(Path::to_owned).chain(std::env::home_dir());
             found.env_files.extend(
@@ -140,13 +148,14 @@ fn env_files_in(line: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// The `.env` in each directory that a source may name, if it joins that name to a path.
+/// The `.env` in each directory that a source may load one from.
 fn in_named_directories(text: &str) -> BTreeSet<PathBuf> {
     let literals = || text.lines().flat_map(|line| line.split(QUOTES).skip(1).step_by(2));
-    if !text.contains(".env") || !literals().any(|it| it == ".env" || it.ends_with("}/.env")) {
-        return BTreeSet::new();
-    }
-    let names = literals().filter(|it| it.contains(char::is_alphabetic) && !it.contains(' '));
+    let joins =
+        text.contains(".env") && literals().any(|it| it == ".env" || it.ends_with("}/.env"));
+    // A package beside this one may load its own file.
+    let names = literals().filter(|it| joins || it.starts_with("../"));
+    let names = names.filter(|it| it.contains(char::is_alphabetic) && !it.contains(' '));
     names.take(MAX_DIRECTORY_NAMES).map(|it| Path::new(it).join(".env")).collect()
 }
 
@@ -231,7 +240,7 @@ mod tests {
     fn a_path_may_be_built_over_several_lines() {
         let found = in_named_directories("d = '../config'\nload(d / '.env')");
         assert!(found.contains(Path::new("../config/.env")));
-        assert!(in_named_directories("d = '../config'\nload_dotenv()").is_empty());
+        assert!(in_named_directories("d = 'config'\nload_dotenv()").is_empty());
     }
 
     #[test]

@@ -138,6 +138,12 @@ impl Setup {
     /// The provider's own server, unless the program's code has another for an unset variable.
     fn by_default(&mut self, provider: Provider) -> Option<String> {
         let (default, variable) = (provider.default_upstream()?, provider.variable());
+        if let Some(pipe) = &self.dotenv.pipe
+            && self.options.policy.as_deref() != Some("replay")
+        {
+            let why = format!("{} is a pipe, which may set {variable}", pipe.display());
+            return Some(self.refuse(&why));
+        }
         let differs = |url: &str| {
             provider.upstream(&url.replace("localhost", "127.0.0.1")).as_deref() != Some(default)
         };
