@@ -6,7 +6,7 @@ import type { Texts } from "./constants.js";
 import { belowTopLevel, factsOf, usesIn } from "./facts.js";
 import type { Inspector } from "./inspector.js";
 import { changes, classOf, drains, entriesOf, isCollection, isIn, isPlain } from "./objects.js";
-import { memberOf } from "./objects.js";
+import { functionsIn, memberOf, nameOf } from "./objects.js";
 
 /** What a search needs of the walk. */
 interface Walker {
@@ -76,8 +76,7 @@ export class Held {
     if (typeof value === "function" && this.#walk.hasOwn(value) && !this.#last.has(value)) {
       this.#last.add(value);
       // A registry may put a closure of its own around what it is given.
-      const wrapped = this.#capturedBy(value).filter((it) => typeof it === "function");
-      for (const it of wrapped) this.noteState(it, name);
+      for (const it of functionsIn(this.capturedBy(value))) this.noteState(it, name);
     }
     if (typeof value === "object" && value !== null) this.#begin(value, name, true);
   }
@@ -128,10 +127,14 @@ export class Held {
       const methods = type && isCollection(value) ? this.#calledOn(type, step) : [];
       if (methods.some(drains)) continue;
       if (typeof value === "object") {
+        // In a table, it matters which class is where. An instance may fill its fields later.
+        const isInTable = !type && !at.isState && at.levels === MAX_LEVELS;
+        const kind = isInTable && this.#walk.ownClassOf(value);
+        if (kind) search.found.push(this.#texts.describe(step) + nameOf(kind));
         this.#search(value, { name, levels, isState: at.isState || methods.some(changes) }, search);
       } else if (type && isIn(factsOf(this.#inspector, type).text, value)) {
         search.left -= ENTRIES_PER_QUESTION;
-        this.#search(this.#capturedBy(value), { name, levels, isState: true }, search);
+        this.#search(this.capturedBy(value), { name, levels, isState: true }, search);
       } else if (at.isState) {
         this.noteState(value, name);
       } else if (this.#walk.hasOwn(value)) {
@@ -157,7 +160,7 @@ export class Held {
   }
 
   /** What a function has captured of a constructor or method. */
-  #capturedBy(value: object): unknown[] {
+  capturedBy(value: object): unknown[] {
     const scopes = belowTopLevel(this.#inspector.internals(value).scopes);
     const uses = usesIn(this.#inspector, factsOf(this.#inspector, value));
     return uses.map(({ path: [name] }) => scopes.find((it) => name in it.object)?.object[name]);

@@ -2,6 +2,7 @@
 
 import { createHash } from "node:crypto";
 import { subscribe } from "node:diagnostics_channel";
+import { ClientRequest } from "node:http";
 
 import { type Address, postTo } from "./node.js";
 import { unwatched } from "./timeouts.js";
@@ -16,7 +17,7 @@ interface Created {
 }
 
 const PROXY = /^\/proxy\/\w+\.[\w-]+\//;
-const MAY_BE_SECRET = /KEY|TOKEN|SECRET|PASS|_PWD|CREDENTIAL|AUTHORIZATION/i;
+const MAY_BE_SECRET = /KEY|TOKEN|SECRET|PASS|_PWD|CREDENTIAL|AUTHORIZATION|WEBHOOK/i;
 const SECRET_PARAMETER = /API_?KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTHORIZATION/i;
 const URL_WITH_USER = /:\/\/[^/]*@|(password|key)=/i;
 /** The secrets that the node was told last. */
@@ -31,12 +32,27 @@ export function callHeader(name: string, json: string, sample: number): [string,
 // `fetch` adds the headers of the running tool to requests for the proxy.
 subscribe("undici:request:create", (message) => {
   const { request } = message as Created;
-  if (!PROXY.test(request.path)) return;
+  announce(request.path, (name, value) => request.addHeader(name, value));
+});
+
+// So does `node:http`, which older SDKs use. Node 20 has no channel that is early enough.
+if (process.env.OPENAI_BASE_URL?.includes("/proxy/")) {
+  for (const method of ["write", "end", "flushHeaders"]) {
+    const send = Reflect.get(ClientRequest.prototype, method) as (...args: unknown[]) => unknown;
+    Reflect.set(ClientRequest.prototype, method, function (this: ClientRequest, ...args: unknown[]) {
+      if (!this.headersSent) announce(this.path, (name, value) => this.setHeader(name, value));
+      return send.apply(this, args);
+    });
+  }
+}
+
+function announce(path: string, addHeader: (name: string, value: string) => void): void {
+  if (!PROXY.test(path)) return;
   const sender = running() as Sender | undefined;
-  for (const [name, value] of sender?.modelHeaders?.() ?? []) request.addHeader(name, value);
+  for (const [name, value] of sender?.modelHeaders?.() ?? []) addHeader(name, value);
   const { EVALMESH_API_URL: url, EVALMESH_API_TOKEN: token, EVALMESH_TAPE: tape } = process.env;
   if (url && token) void tellSecrets({ url, token }, tape);
-});
+}
 
 /** Sends the keys that the program has loaded meanwhile, which the node has not inherited. */
 export async function tellSecrets(address: Address, tape?: string): Promise<void> {

@@ -24,6 +24,9 @@ const PROTOTYPES = [
   ...[Object, Array, String, Number, BigInt, Boolean, Date, Map, Set, RegExp, Promise, Function],
   ...[Error, Uint8Array, Float32Array, Float64Array, ArrayBuffer, Buffer, URL],
 ].map((it) => it.prototype as object);
+const MAX_LISTED = 64;
+const ids = new WeakMap<object, number>();
+let lastId = 0;
 const CHANGES = new Set("push pop shift unshift splice set add delete clear".split(" "));
 
 export function nameOf(value: object): string {
@@ -156,7 +159,7 @@ export function changes(method: string): boolean {
 
 /** Whether a method of this name makes a collection a queue, and not a registry. */
 export function drains(method: string): boolean {
-  return ["pop", "shift"].includes(method);
+  return method === "shift";
 }
 
 /** What a collection, module or other object holds. */
@@ -177,6 +180,9 @@ export function* entriesOf(value: object): Iterable<[unknown, unknown]> {
     for (const key of isPlain(value) ? Reflect.ownKeys(value) : Object.getOwnPropertyNames(value)) {
       const isExport = hasGetters && typeof key === "string";
       yield [key, isExport ? propertyOf(value, key)?.value : memberOf(value, key)];
+      if (hasGetters) continue;
+      const own: Record<string, unknown> = { ...Object.getOwnPropertyDescriptor(value, key) };
+      if (own.get && own.set) yield [key, own.set];
     }
   }
 }
@@ -199,4 +205,19 @@ export function exportedName(value: object, module: string): string | undefined 
   if (memberOf(win32, nameOf(value)) === value) return `win32.${nameOf(value)}`;
   const exports = createRequire(process.execPath)(module) as object;
   return [nameOf(value), ...Object.keys(exports)].find((it) => memberOf(exports, it) === value);
+}
+
+/** A function, or the first ones in nested arrays and plain objects. */
+export function functionsIn(value: unknown, levels = 3): object[] {
+  if (typeof value === "function") return [value];
+  if (typeof value !== "object" || !value || levels === 0 || types.isProxy(value)) return [];
+  if (!Array.isArray(value) && !isPlain(value)) return [];
+  const keys = Object.keys(value).slice(0, MAX_LISTED);
+  return keys.flatMap((it) => functionsIn(memberOf(value, it), levels - 1));
+}
+
+/** A number that stands for an object while it lives. */
+export function idOf(value: object): number {
+  if (!ids.has(value)) ids.set(value, ++lastId);
+  return ids.get(value) ?? 0;
 }

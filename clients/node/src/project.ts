@@ -62,6 +62,12 @@ export class Home {
     return found === this.#package ? undefined : found;
   }
 
+  /** The directory of a script, as it is in all checkouts. */
+  placeOf(url: string): string {
+    const file = url.startsWith("file:///") ? fileURLToPath(url) : url;
+    return isAbsolute(file) ? inside(this.root, dirname(file)) : "";
+  }
+
   /** Whether a script imports a library by this name, and not a linked workspace or an alias. */
   isLibrary(name: string, url: string): boolean {
     if (isBuiltin(name) || name === "evalmesh") return true;

@@ -82,8 +82,12 @@ export function usesOf(inspector: Inspector, source: string): Use[] {
     .replace(/\bsuper(?=\s*[.[])/g, "this")
     .replace(/#(?=[\w$])/g, "_");
   const words = new Set(text.match(WORD)?.filter((it) => !RESERVED.has(it)));
-  const free = captured(inspector, text, [...words]).add("this");
+  const free = (captured(inspector, text, [...words]) ?? words).add("this");
+  const uses = usesAmong(inspector, text, free);
+  return [...new Map(uses.map((it) => [JSON.stringify(it), it])).values()];
+}
 
+function usesAmong(inspector: Inspector, text: string, free: Set<string>): Use[] {
   // A word may also occur in strings and comments. So each occurrence gets a name of its own.
   const occurrences = new Map<string, Use>();
   const renamed = text.replace(WORD, (word, at: number) => {
@@ -95,16 +99,21 @@ export function usesOf(inspector: Inspector, source: string): Use[] {
     return `${word}_${at}`;
   });
   const real = captured(inspector, renamed, [...occurrences.keys()]);
+  if (!real) {
+    // A variable may have the name of a keyword or of a pattern's flag, which cannot be renamed.
+    if (free.size === 1) return [...occurrences.values()];
+    return [...free].flatMap((it) => usesAmong(inspector, text, new Set([it])));
+  }
   // An assignment takes a variable out of the key, so it must not be that of a local namesake.
   const isLocal = (name: string, [word]: Path) => {
     const isRestored = (it: string) => it === name || !real.has(it);
     const restore = (it: string) => (isRestored(it) && occurrences.get(it)?.path[0]) || it;
-    return word !== "this" && !captured(inspector, renamed.replace(WORD, restore), [word]).size;
+    const outer = captured(inspector, renamed.replace(WORD, restore), [word]);
+    return outer?.size === 0;
   };
-  const uses = [...occurrences]
+  return [...occurrences]
     .filter(([name, use]) => real.has(name) && !(use.isAssigned && isLocal(name, use.path)))
     .map(([, use]) => use);
-  return [...new Map(uses.map((it) => [JSON.stringify(it), it])).values()];
 }
 
 function hex(text: string): string {
@@ -123,8 +132,8 @@ function useAt(text: string, word: string, at: number, before: string): Use {
   return { path, isAssigned };
 }
 
-/** Those of the names that a function or method refers to. All, if it does not compile. */
-function captured(inspector: Inspector, text: string, names: string[]): Set<string> {
+/** Those of the names that a function or method refers to, unless it does not compile. */
+function captured(inspector: Inspector, text: string, names: string[]): Set<string> | undefined {
   if (names.length === 0) return new Set();
   for (const expression of [`(${text}\n)`, `({${text}\n})`]) {
     let outer;
@@ -136,5 +145,5 @@ function captured(inspector: Inspector, text: string, names: string[]): Set<stri
     const scopes = inspector.internals(outer()).scopes.filter((it) => it.description !== "Script");
     return new Set(scopes.flatMap((it) => Object.keys(it.object)));
   }
-  return new Set(names);
+  return undefined;
 }

@@ -14,16 +14,16 @@ import { Worker } from "node:worker_threads";
 
 import { SECRET, Texts } from "./constants.js";
 import { type Facts, belowTopLevel, factsOf, isCaptured, scopeOf, usesIn } from "./facts.js";
+import { Globals } from "./globals.js";
 import { Held } from "./held.js";
 import type { Inspector, Internals, Scope } from "./inspector.js";
 import { addedTo, changes, classOf, drains, exportedName, isCollection } from "./objects.js";
 import { isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
-import { addedToProcess, isMethodIn, isOfRuntime, mixinsOf, ownerOf } from "./objects.js";
-import { builtInMembers } from "./objects.js";
+import { addedToProcess, functionsIn, idOf, isMethodIn, mixinsOf, ownerOf } from "./objects.js";
 import { type Home, pathInPackage } from "./project.js";
 import { setUpsOf } from "./setups.js";
 import type { Path, Use } from "./source.js";
-import { ENTRY, META_ENV, importOf, isArrow, isNative, textOf } from "./source.js";
+import { ENTRY, isArrow, isNative } from "./source.js";
 
 /** The result of a walk. */
 export interface Code {
@@ -62,19 +62,15 @@ export const tools = new WeakMap<object, { name: string; label: () => string; fo
 
 /** In a bundle, libraries look like the project's code. */
 const MAX_VALUES = 2000;
-/** How many functions of a library may lie between a wrapper and the function that it wraps. */
-const MAX_WRAPPERS = 6;
-/** How many may be composed to one that the code names, as in a long pipeline. */
+/** How many functions of libraries may be composed to one, as in a long pipeline. */
 const MAX_COMPOSED = 64;
+/** Not for `call`, `apply`, `bind` and the helpers of compilers, such as `__awaiter`. */
+const PASSES_THIS = /this\[|(= ?|\.\.\.|(?<!call|apply|bind|__\w+)\()this(?![.\w]| instanceof)/;
 const OF_TOOL = ["options", "sample", "forget", "answer"];
 const INPUTS_OF_PROCESS = ["env", "argv", "cwd"];
 const READS_INPUTS = new Map<unknown, string>([
   [parseArgs, "process.argv"],
   [Worker, "the script of a Worker"],
-]);
-const DYNAMIC = new Map([
-  [META_ENV, "import.meta.env"],
-  ["eval", "eval"],
 ]);
 
 export class Walk {
@@ -87,6 +83,7 @@ export class Walk {
   readonly #symbols: symbol[] = [];
   readonly #pending: (() => string)[] = [];
   readonly #held: Held;
+  readonly #globals: Globals;
   /** The functions of other tools. They come after all else, since they warn themselves. */
   readonly #otherTools: Root[] = [];
   readonly #named: string[] = [];
@@ -115,6 +112,17 @@ export class Walk {
       describe: (value, name) => this.#function(value, { name }),
       hasOwn: (value) => this.#hasOwn(value),
       ownClassOf: (value) => this.#ownClassOf(value),
+    });
+    this.#globals = new Globals({
+      isTaped,
+      describe: (value, name) => this.#function(value, { name }),
+      follow: (value, rest, user, name) => this.#follow(value, rest, user, { name }),
+      leaveOut: (name) => this.#leaveOut(name),
+      isOwn: (value) => this.#isOwn(value),
+      hasOwn: (value) => this.#hasOwn(value),
+      libraryOf: (value) => this.#libraryOf(value),
+      isLibrary: (name, importer) => home.isLibrary(name, this.#url(importer)),
+      noteLibrary: (name) => this.#isQuiet || this.#libraries.add(name),
     });
   }
 
@@ -300,7 +308,7 @@ export class Walk {
 
   /** Describes the functions that one of a library was given. Its other settings are left out. */
   #wrapped(wrapper: object, way: Way, seen: Set<object>): string[] {
-    if (seen.has(wrapper)) return [];
+    if (seen.has(wrapper)) return [String([...seen].indexOf(wrapper))];
     if (seen.add(wrapper).size > MAX_COMPOSED) return [this.#leaveOut(way.name)];
     const facts = this.#facts(wrapper);
     return this.#given(wrapper).flatMap(([name, value]) => {
@@ -341,12 +349,18 @@ export class Walk {
   }
 
   /** Whether a function is the project's, or a library's wrapper around such a one. */
-  #hasOwn(value: object, levels = MAX_WRAPPERS): boolean {
+  #hasOwn(value: object): boolean {
     if (this.#isOwn(value)) return true;
-    const facts = this.#facts(value);
-    if (levels === 0 || isNative(facts.text)) return false;
-    const hasOwn = (it: unknown) => typeof it === "function" && this.#hasOwn(it, levels - 1);
-    return (facts.wrapsOwn ??= this.#given(value).flat(2).some(hasOwn));
+    const search = () => {
+      const all = new Set([value]);
+      for (const it of all) {
+        if (this.#isOwn(it)) return true;
+        if (all.size > MAX_COMPOSED || isNative(this.#facts(it).text)) continue;
+        for (const [, given] of this.#given(it)) functionsIn(given).forEach((g) => all.add(g));
+      }
+      return false;
+    };
+    return (this.#facts(value).wrapsOwn ??= search());
   }
 
   #isOwn(value: object): boolean {
@@ -360,16 +374,20 @@ export class Walk {
     const facts = this.#facts(value);
     const { scopes, fields } = this.#internals(value, facts);
     const uses = this.#uses(facts);
-    if (facts.text.includes("import.meta")) this.#texts.hasRoot = true;
     for (const { path } of uses.filter((it) => it.isAssigned)) {
       const scope = scopeOf(path[0], scopes);
       this.#assigned.add(placeOf(facts, { name: path.join("."), scope }));
     }
     const user = { ...way, skipsCaptured: way.skipsCaptured && !this.#isWrapper(uses, scopes) };
-    const texts = uses.map(({ path }) => this.#variable(path, scopes, facts, user));
-    // `JSON.stringify` calls `toJSON`.
-    facts.members ??= [...new Set(["toJSON", ...(facts.text.match(/(?<=\.)[\w$]+/g) ?? [])])];
-    texts.push(...facts.members.flatMap(builtInMembers).map((it) => this.#extension(it)));
+    const texts = uses.map(({ path }) => {
+      const text = this.#variable(path, scopes, facts, user);
+      return text && `${path.join(".")}=${text}`;
+    });
+    if (facts.text.includes("import.meta")) {
+      this.#texts.hasRoot = true;
+      texts.push(this.#home.placeOf(this.#url(facts)));
+    }
+    texts.push(...this.#globals.behindMembers(facts));
     if (!/\bclass\b/.test(facts.text) && /\bsuper[.[]/.test(facts.text)) this.#leaveOut("super");
     // The name of an arrow function is not in its text.
     if (value !== this.#root) texts.push(nameOf(value));
@@ -438,79 +456,10 @@ export class Walk {
       return isArrow(facts.text) ? this.#leaveOut(path.slice(0, 2).join(".")) : "";
     }
     const scope = scopes.find((it) => name in it.object);
-    if (!scope) return this.#global(path, facts);
+    if (!scope) return this.#globals.describe(path, facts);
     const skipsCaptured = user.skipsCaptured && isCaptured(scope, scopes);
     const way = { name, skipsCaptured, scope: scopeOf(name, scopes) };
     return this.#follow(scope.object[name], path.slice(1), facts, way);
-  }
-
-  #global([name, ...rest]: Path, facts: Facts): string {
-    const dynamic = DYNAMIC.get(name);
-    if (dynamic) return this.#leaveOut(dynamic);
-    const imported = importOf(name);
-    if (imported !== undefined) return this.#import(imported, facts);
-    if (name === "process") return this.#follow(process, rest, facts, { name });
-    if (name === "globalThis" || name === "global") {
-      const [first, ...others] = rest;
-      return first ? this.#global([first, ...others], facts) : this.#leaveOut(name);
-    }
-    // Those of the runtime can be deleted, and are functions or not enumerable.
-    const property = Object.getOwnPropertyDescriptor(globalThis, name);
-    const value: unknown = property?.value;
-    // A class does not capture the variable in the computed name of a member.
-    const path = [name, ...rest].join(".");
-    const isMemberName = /^class\b/.test(facts.text) && facts.text.includes(`[${path}]`);
-    if (!property && isMemberName) return this.#leaveOut(path);
-    const get: unknown = property && Reflect.get(property, "get");
-    if (typeof get === "function" && this.#isOwn(get)) return this.#function(get, { name });
-    const isReplaced = typeof value === "function" && name !== "fetch" && this.#isOwn(value);
-    if (isReplaced && !this.#isTaped) return this.#follow(value, rest, facts, { name });
-    if (!property || value === undefined) return "";
-    if (!property.enumerable && property.configurable && Object(value) === value) {
-      if (name === "Reflect" && path.includes("Metadata")) return this.#leaveOut(path);
-      if (name === "console") return "";
-      const member = Object.getOwnPropertyDescriptor(value, rest[0] ?? "");
-      // No constant of the runtime can be changed.
-      const isAdded = member?.writable && member.enumerable && typeof member.value !== "function";
-      if (!isAdded && /^[A-Z][a-z]|^(JSON|URL|DOM)/.test(name)) return this.#extension(member?.value);
-      if (!isAdded && typeof value === "function") return this.#extension(value);
-      if (!isPlain(value as object) && typeof value !== "function") return "";
-      return this.#follow(isAdded ? { ...(value as object) } : value, rest, facts, { name });
-    }
-    if (typeof value === "function" && property.configurable) {
-      if (name === "fetch") return this.#fetch(value);
-      const library = this.#libraryOf(value);
-      if (library && isOfRuntime(name)) return "";
-      if (library === "node" && nameOf(value) === name) return "";
-    }
-    return this.#follow(value, rest, facts, { name });
-  }
-
-  /** What the project has put into a built-in object. A tape must replay under mocks. */
-  #extension(value: unknown): string {
-    if (typeof value !== "function" || isNative(textOf(value)) || !this.#isOwn(value)) return "";
-    const name = "a function that was put into a built-in object";
-    if (!this.#isTaped) return this.#function(value, { name });
-    this.#leaveOut(name);
-    return "";
-  }
-
-  /** Tests replace it. The answer of their stand-in must not reach the program. */
-  #fetch(value: object): string {
-    if (this.#isTaped) return "";
-    const isMock = types.isProxy(value) || "mock" in value;
-    if (isMock) this.#leaveOut("a mock of fetch");
-    return isMock || this.#hasOwn(value) ? this.#function(value, { name: "fetch" }) : "";
-  }
-
-  #import(name: string, facts: Facts): string {
-    if (!name) return this.#leaveOut("import()");
-    if (!this.#isQuiet) this.#libraries.add(name.split("/", name[0] === "@" ? 2 : 1).join("/"));
-    facts.imports ??= new Map();
-    if (!facts.imports.has(name)) {
-      facts.imports.set(name, this.#home.isLibrary(name, this.#url(facts)));
-    }
-    return facts.imports.get(name) ? "" : this.#leaveOut(`import("${name}")`);
   }
 
   /** Goes through modules and plain objects, so that only the property that is used counts. */
@@ -544,6 +493,12 @@ export class Walk {
       const property = this.#undescribed(value, next);
       const text = property ? this.#follow(property.value, others, facts, inner) : "";
       return this.#function(value, { name }) + text;
+    }
+    if (typeof value === "object" && value !== null) {
+      // Another file has the same object under another name.
+      const shared = `${idOf(value)}.${next}`;
+      if (this.#assigned.has(placeOf(facts, inner))) this.#assigned.add(shared);
+      if (this.#assigned.has(shared)) this.#assigned.add(placeOf(facts, inner));
     }
 
     const property = propertyOf(value, next, (getter) => this.#libraryOf(getter) === "node");
@@ -579,7 +534,7 @@ export class Walk {
     let uses = this.#uses(facts).filter((it) => it.path[0] === "this");
     if (uses.length === 0) return "";
     if (isModule(owner)) {
-      if (!library && /this\[|= ?this(?![.\w])/.test(facts.text)) return this.#captured(owner, way);
+      if (!library && PASSES_THIS.test(facts.text)) return this.#captured(owner, way);
       // The `this` of a constructor function is not its module.
       uses = uses.filter(({ path: [, key] }) => !library && key !== undefined && key in owner);
     } else if (library) {
@@ -593,6 +548,10 @@ export class Walk {
       if (isAssigned) this.#assigned.add([placeOf(user, way), ...rest].join("."));
       return this.#follow(owner, rest, user, way);
     });
+    if (!library && /\.(apply|call)\(this\b/.test(facts.text)) {
+      const wrapped = functionsIn(this.#held.capturedBy(method), 1);
+      texts.push(...wrapped.map((it) => this.#receiver(owner, it, user, way)));
+    }
     return texts.filter(Boolean).join();
   }
 

@@ -34,6 +34,10 @@ async function isHit(made: Tool<[], unknown> | Promise<Tool<[], unknown>>): Prom
 
 // `USED` and `UNUSED` are the places of edits. `f` returns `USED`.
 const PROGRAMS = [
+  `globalThis.F1 = globalThis.F2 = undefined; globalThis.FUSED = true;
+   const f = () => (globalThis.F1 && 1) || (globalThis.F2 && 2);`,
+  `const g = 0, n = USED; const f = () => (/a/g.test("?n=") ? g : n);`,
+  `process.env.TZ = "Etc/GMT-USED"; const f = () => new Date(0).getHours();`,
   `class A { m() {} } A.prototype.m.n = USED; const f = () => new A().m.n;`,
   `Math.N = USED; const f = () => Math.N;`,
   `const model = "hf_Mistral-7B-Instruct-vUSED"; const f = () => Number(model.at(-1));`,
@@ -130,6 +134,9 @@ const PROGRAMS = [
 
 /** Code behind a mutable object, which counts although the tool has `key: null`. */
 const HELD = [
+  `class A1 { n = 1 } class A2 { n = 2 } const all = [new A1(), new A2(), new AUSED()];
+   const f = () => all[2].n;`,
+  `const a = { n: 0 }, b = a, add = () => b.n++; const f = () => (add(), a.n && USED);`,
   `class A { all = []; add(g) { this.all.push(() => g()); } remove() { this.all.splice(0); } }
    const a = new A(); a.add(() => USED); const f = () => a.all[0]();`,
   `import { last } from "library"; const all = [last(() => USED)]; const f = () => all[0]();`,

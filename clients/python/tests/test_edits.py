@@ -48,6 +48,8 @@ def scaled(factor):
 # «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
 # only the loaded class shows.
 FOLLOWED = {
+    "query that is passed on": "V = «1|2»\ndef b(a, q): a.query(q)\nA = lambda a: b(a, '@V')" + USE,
+    "own logger": "import logging\nclass B(logging.Logger): b = «1|2»\nA = B('a')" + USE,
     "setting that a library has used up": "@library.hide(«1|2»)\ndef A(): pass" + USE,
     "alias of a class decorator": "from pkg import b as c\n@c\nclass A: pass"
     + USE
@@ -252,6 +254,7 @@ LOCAL = [
     ),
 ]
 WARNED = [
+    ("parse_args", "A = lambda parser: parser.parse_args()" + USE),
     (
         "the effect of c.set_option",
         "def b():\n import library as c\n c.set_option(1)\ndef A(a: library.Step): pass" + USE,
@@ -286,6 +289,9 @@ WARNED = [
 ]
 # The second text runs after the first call, as a later cell of a notebook does.
 CHANGED = [
+    ("def A(): pass" + USE, "A.__doc__ = 'a'"),
+    ("def A(*, b=1): pass" + USE, "A.__kwdefaults__['b'] = 2"),
+    ("A = functools.partial(dict)" + USE, "A.keywords['b'] = 2"),
     ("A = {}" + KEYED, "A['a'] = lambda: 1"),
     ("A = {'a': lambda: 1}" + KEYED, "A['a'] = lambda: 2"),
     ("class B(property): pass\nclass A: b = B(len)\nA.b.unit = 1" + USE, "del A.b.unit"),

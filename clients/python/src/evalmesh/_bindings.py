@@ -27,6 +27,14 @@ class Bindings:
         self._items.append((names, name, _held(value)))
         return value
 
+    def items(self, names: Mapping[str, Any]) -> dict[str, Any]:
+        self.size(names)
+        return {it: self.item(names, it) for it in names}
+
+    def changed(self) -> list[str]:
+        """The names of the variables that are bound anew."""
+        return [it for names, it, held in self._items if not _is(names.get(it, ABSENT), held)]
+
     def attribute(self, owner: object, name: str) -> Any:
         value = _attribute(owner, name)
         self._attributes.append((owner, name, _held(value)))

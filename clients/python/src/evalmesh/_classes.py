@@ -54,8 +54,10 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
     texts = [kind.__qualname__, walk.value(tuple(bases), way), walk.values(hints, whole)]
     if issubclass(kind, enum.Enum):
         members = [(it.name, it.value) for it in kind.__members__.values()]
-        for _, value in members:
-            walk.bindings.content(value)
+        for member in kind.__members__.values():
+            walk.bindings.content(member.value)
+            for name in (it for it in vars(member) if not _is_special(it)):
+                walk.bindings.item(vars(member), name)
         texts.append(walk.value(members, dataclasses.replace(whole, is_quiet=way.is_quiet)))
     if issubclass(kind, tuple) and not walk.has_code:
         # Its values are stored by position.
@@ -73,6 +75,9 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
         for default in _defaults(kind):
             walk.bindings.content(default)
         own = vars(kind)
+        # `model_rebuild` replaces the second.
+        for name in own.keys() & {"__doc__", "__pydantic_validator__"}:
+            walk.bindings.item(own, name)
         if "_abc_impl" in own and hasattr(abc, "_get_dump"):
             # Which classes were registered depends on what else was imported.
             walk.texts.local |= dict.fromkeys(sorted(repr(it()) for it in abc._get_dump(kind)[0]))
@@ -119,7 +124,7 @@ def heading(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
     with contextlib.suppress(NameError):
         written = function.__annotations__
     hints = written | resolve(written, function.__globals__, True)
-    words = docstring(function.__doc__)
+    words = docstring(walk.bindings.attribute(function, "__doc__"))
     way = dataclasses.replace(way, by_content=True, is_signature=True)
     positional = function.__code__.co_posonlyargcount
     if isinstance(signature := vars(function).get("__signature__"), inspect.Signature):

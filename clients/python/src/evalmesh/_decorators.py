@@ -80,6 +80,9 @@ def settings(walk: "Walk", module: str, held: Mapping[str, Any], way: "Way") -> 
         given = [it for it in held.values() if not issubclass(type(it), Mapping)]
         walk.follow_code_in(given, is_warned=False)
         return ""
+    if package == "numba":
+        # All else changes when it compiles.
+        held = {"options": held.get("targetoptions")}
     texts = [package]
     for name, value in sorted(held.items()):
         if is_of_library(walk, value):

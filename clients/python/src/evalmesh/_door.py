@@ -144,8 +144,11 @@ class Door:
 
     def _start_process(self, start: Any, *args: Any, **kwargs: Any) -> None:
         if tape := self._tape():
-            env = kwargs.get("env")
-            kwargs["env"] = tape.for_child(dict(os.environ if env is None else env))
+            env = dict(os.environ if kwargs.get("env") is None else kwargs["env"])
+            kwargs["env"] = tape.for_child(env)
+            with contextlib.suppress(Unavailable):
+                named = {os.fsdecode(name): it for name, it in env.items()}
+                _models.tell_secrets(self.sessions.url, self.sessions.token, env=named)
         start(*args, **kwargs)
 
     def _start_thread(self, start: Any, thread: threading.Thread) -> None:

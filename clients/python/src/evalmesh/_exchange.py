@@ -125,9 +125,11 @@ class Exchange(Lookup):
             await self._check_strays()
             if self.tool.has_changed(self.request, self._is_taped()):
                 self._is_volatile = True
+                names = "".join(f" ({it})" for it in self.tool.identity.changed[:3])
                 warn_once(
                     f"the result of `{self.tool.name}` is not cached, because a variable that it "
-                    "uses was assigned while it ran; add a `version` if that does not matter"
+                    f"uses was assigned while it ran{names}; add a `version` if that does not "
+                    "matter"
                 )
             self._warn_if_never_cached()
             await self._check_modules()

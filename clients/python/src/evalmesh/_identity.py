@@ -111,6 +111,8 @@ class Identity:
         # The digest of the `key` with the secrets that its objects hide, if they hide any.
         self._secrets = ""
         self._walked: dict[type | None, Code] = {}
+        self.changed: list[str] = []
+        """The variables that have caused the last walk."""
         self._key = key
         self._keys = [] if key is None else self._encode_key()
         self._keys_text = self._first_keys_text = to_json(self._keys)
@@ -216,6 +218,7 @@ class Identity:
     def _cached(self, of: type | None) -> Code | None:
         code = self._walked.get(of)
         if code is None or code.outdated or not code.bindings.hold():
+            self.changed = list(dict.fromkeys(code.bindings.changed())) if code else []
             code = self._walked[of] = self._walk(of, self.given.version is None)
         return code if code.digest else None
 

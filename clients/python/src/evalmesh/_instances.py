@@ -31,7 +31,8 @@ def describe(walk: "Walk", value: Any, way: Way) -> str:
             walk.state.append(held := _held.present(value))
             walk.bindings.check(lambda: _held.present(value) is held)
         start = _held.initializer(value)
-        return walk.inner(start, way) if start else "harmless"
+        own = walk.inner(kind, way) if walk.home.has_class(kind) else ""
+        return own + (walk.inner(start, way) if start else "harmless")
     if kind is re.Pattern:
         return f"pattern{walk.inner((value.pattern, value.flags), way)}"
     if issubclass(kind, enum.Enum):

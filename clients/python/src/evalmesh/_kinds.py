@@ -24,6 +24,10 @@ DYNAMIC_IN_MODULES = {
     "os.environ",
     "os.environb",
     "os.getenv",
+    "os.path.expandvars",
+    "click.get_current_context",
+    "inspect.getsource",
+    "pydantic.ImportString",
     "sys.modules",
     "sys.argv",
     "sys.path",
@@ -44,6 +48,8 @@ DYNAMIC_IN_MODULES = {
 }
 # The objects in which libraries keep what a program has configured.
 SETTINGS = re.compile("(option|setting|config|params|flags|default|url|mode)s?$", re.IGNORECASE)
+DYNAMIC_METHODS = {"__subclasses__", "parse_args", "parse_known_args"}
+READ_TIME_ZONE = {"astimezone", "fromtimestamp", "localtime", "mktime"}
 READ_ANNOTATIONS = {"get_type_hints", "get_annotations", "__annotations__", "annotation"}
 # The settings of these packages' wrappers do not change a result.
 NEUTRAL_PACKAGES = {
@@ -172,13 +178,24 @@ def extension_digest(file: str) -> str | None:
         return None
 
 
-def in_expressions(uses: _source.Uses, names: dict[str, Any]) -> set[tuple[str, ...]]:
-    """The variables in texts such as that of `frame.query("x > @LIMIT")`."""
-    if not uses.names & (_TAKE_EXPRESSIONS | _TAKE_SQL):
+def runs_queries(mentioned: set[str]) -> bool:
+    return bool(mentioned & (_TAKE_EXPRESSIONS | _TAKE_SQL))
+
+
+def in_expressions(
+    uses: _source.Uses, names: dict[str, Any], others: set[str]
+) -> set[tuple[str, ...]]:
+    """The variables in texts such as that of `frame.query("x > @LIMIT")`.
+
+    `others` are the texts that the function may be given.
+    """
+    if not runs_queries(uses.names):
         return set()
     texts = [*uses.texts, *(text for it in uses.globals for text in _texts_at(it, names))]
+    texts += [it for it in others if "@" in it or "select" in it.lower()]
     words = {it for text in texts if "from" in text.lower() for it in re.findall(r"\w+", text)}
-    found = {it for it in words if type(names.get(it)).__name__ in _TABLES}
+    # Without any, the query may be an argument of the tool.
+    found = {it for it in words or list(names) if type(names.get(it)).__name__ in _TABLES}
     # Any database has an `execute`.
     if "sql" not in uses.names and "duckdb" not in {*uses.names, *names}:
         found.clear()

@@ -13,6 +13,7 @@ import json
 import os
 import re
 import threading
+import types
 import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -25,7 +26,9 @@ from ._values import field_names, to_json
 redirect: Callable[[str], str] | None = None
 
 _PROXY = re.compile(r"http://[^/]+/proxy/\w+\.[\w-]+/")
-_MAY_BE_SECRET = re.compile("KEY|TOKEN|SECRET|PASS|PWD|CREDENTIAL|AUTHORIZATION", re.IGNORECASE)
+_MAY_BE_SECRET = re.compile(
+    "KEY|TOKEN|SECRET|PASS|PWD|CREDENTIAL|AUTHORIZATION|WEBHOOK", re.IGNORECASE
+)
 _URL_WITH_USER = re.compile("://[^/]*@|(password|key)=", re.IGNORECASE)
 _SECRET_FIELD = re.compile("(password|(^|_)pass|pwd|secret|api_?key|_token)$", re.IGNORECASE)
 _MAX_FIELDS = 100
@@ -51,16 +54,22 @@ def secrets(values: Mapping[str, Any]) -> dict[str, str]:
 
 def secret_fields(value: Any, levels: int = 3) -> dict[str, str]:
     """Those of arguments. The node does not see all their names, as in a named tuple."""
-    kind = type(value)
+    if not levels or (kind := type(value)) is types.ModuleType:
+        return {}
     names = getattr(kind, "_fields", ()) if issubclass(kind, tuple) else field_names(kind)
-    fields = value if kind is dict else {it: getattr(value, it, None) for it in names}
+    fields: Any = value if kind is dict else {it: getattr(value, it, None) for it in names}
+    if not fields and not callable(value):
+        with contextlib.suppress(AttributeError):
+            fields = object.__getattribute__(value, "__dict__")
     found: dict[str, str] = {}
-    for index, item in enumerate(value[:_MAX_FIELDS] if kind in (list, tuple) and levels else ()):
+    for index, item in enumerate(value[:_MAX_FIELDS] if kind in (list, tuple) else ()):
         if type(item) not in (str, int, float):
             inner = secret_fields(item, levels - 1)
             found |= {f"{index}_{name}": it for name, it in inner.items()}
-    for name, item in list(fields.items())[:_MAX_FIELDS] if levels else ():
-        if type(item) is not str:
+    for name, item in list(fields.items())[:_MAX_FIELDS]:
+        if type(item).__name__ == "SecretStr":
+            found[f"{name}_secret"] = item.get_secret_value()
+        elif type(item) is not str:
             found |= secret_fields(item, levels - 1)
         # A dictionary may have the labels of a form.
         elif _SECRET_FIELD.search(str(name)) and (kind is not dict or re.search(r"\d", item)):
@@ -68,10 +77,12 @@ def secret_fields(value: Any, levels: int = 3) -> dict[str, str]:
     return secrets(found)
 
 
-def tell_secrets(url: str, token: str, anew: bool = False) -> None:
+def tell_secrets(
+    url: str, token: str, anew: bool = False, env: Mapping[str, str] = os.environ
+) -> None:
     """Sends the keys that the program has loaded meanwhile, which the node has not inherited."""
     global _told
-    if (found := secrets(os.environ)) != _told or anew:
+    if (found := secrets(env)) != _told or anew:
         body = json.dumps({"env": found, "policy": "replay"})
         response = _http.finish(_http.post(_node.parse(url, token), "/proxy/sessions", body, True))
         _http.finish(response.json())
@@ -173,7 +184,9 @@ def _installed() -> _wrapping.Wrapping:
     return wrapping
 
 
-def _prepare_httpx(request: Any) -> None:
+def _prepare_httpx(client: Any, request: Any) -> None:
+    if type(client._transport).__name__ in ("MockTransport", "ASGITransport", "WSGITransport"):
+        return
     if (url := _prepare(str(request.url), request.headers)) != str(request.url):
         before, request.url = request.url, type(request.url)(url)
         # The SDK removes Azure's key from a request that has left this origin.
@@ -187,12 +200,12 @@ def _origin(url: Any) -> tuple[str, str, int | None]:
 
 
 def _for_httpx(send: Any, self: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
-    _prepare_httpx(request)
+    _prepare_httpx(self, request)
     return send(self, request, *args, **kwargs)
 
 
 async def _for_async_httpx(send: Any, self: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
-    _prepare_httpx(request)
+    _prepare_httpx(self, request)
     return await send(self, request, *args, **kwargs)
 
 

@@ -16,7 +16,9 @@ from ._constants import is_secret_name
 if TYPE_CHECKING:
     from ._walk import Walk
 
-_VERB = re.compile(r"(set|register)\w*|(add|use|configure|install|enable|disable|update)(_\w+)?")
+_VERB = re.compile(
+    r"(set|register|create_function)\w*|(add|use|configure|install|enable|disable|update)(_\w+)?"
+)
 _ALIAS = re.compile(r"import (\w+)[\w.]*(?: as (\w+))?")
 # The settings of the others, such as `logging`, belong to the process.
 _OF_STANDARD = {"calendar", "codecs", "csv", "json", "locale", "mimetypes", "sqlite3", "xml"}

@@ -20,6 +20,7 @@ import importlib.util
 import inspect
 import os
 import sys
+import time
 import types
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -90,6 +91,8 @@ class Walk:
         # The globals that the code has used, and the texts that were looked up in them.
         self._scopes: dict[int, dict[str, Any]] = {}
         self._hints: set[str] = set()
+        # All texts of the code, any of which may be a query.
+        self._strings: set[str] = set()
         self._numbers: dict[int, tuple[int, Any]] = {}
         self._pending: deque[Callable[[], str]] = deque()
         # The variables that the code assigns, and those that it reads.
@@ -115,7 +118,7 @@ class Walk:
         """`tool` is the function whose defaults are arguments of the call."""
         self._tool, roots = tool, list(roots)
         while True:
-            known = set(self._assigned)
+            known, strings = set(self._assigned), len(self._strings)
             self.is_quiet, self._keyed = False, [tool] if has_key else []
             self._warns_of_code = True
             texts = [self.value(*root) for root in roots]
@@ -128,6 +131,10 @@ class Walk:
             self._hints.clear()
             self._unwarned.clear()
             is_complete = not self._optional & self.mentioned
+            # The first pass only collects the queries.
+            is_complete &= (
+                strings > 0 or not self._strings or not _kinds.runs_queries(self.mentioned)
+            )
             if is_complete and not (self._assigned - known) & self._read:
                 return hashlib.sha256(ascii([*filter(None, texts)]).encode()).hexdigest()[:32]
             self.bindings = Bindings()
@@ -230,6 +237,7 @@ class Walk:
         """As `value`, for a part of another one. If that contains itself, all of it is left out."""
         kind = type(value)
         if kind is str:
+            self._strings.add(value)
             return self.texts.describe(value)
         if kind is int:
             return hex(value)
@@ -338,7 +346,9 @@ class Walk:
             return f"method({self.inner(value.__func__, way)}, {self.inner(bound, owner)})"
         if kind in (functools.partial, functools.partialmethod):
             given = way.to(way.name, way.by_content)
-            arguments = self.inner(value.args, given) + self.values(value.keywords, given)
+            arguments = self.inner(value.args, given) + self.values(
+                self.bindings.items(value.keywords), given
+            )
             arguments += _decorators.titles(self, vars(value), way)
             return f"partial({self.inner(value.func, way)}, {arguments}{list(value.keywords)})"
         if kind in (staticmethod, classmethod):
@@ -440,11 +450,14 @@ class Walk:
         self._assigned |= {(id(cells[name]), name) for name in uses.assigned_captured}
         self._assigned |= {(_ATTRIBUTE, name) for name in uses.assigned_attributes}
         self.mentioned |= uses.names
-        if "__subclasses__" in uses.names:
-            self.leave_out(way.to("__subclasses__"))
+        self._strings |= uses.texts
+        for name in sorted(uses.names & _kinds.DYNAMIC_METHODS):
+            self.leave_out(way.to(name))
+        if uses.names & _kinds.READ_TIME_ZONE:
+            self.local["the time zone"] = self.bindings.attribute(time, "tzname"), time.timezone
         has_key = self._has_key(function)
         texts = [_source.text(code, names)]
-        chains = uses.globals | _kinds.in_expressions(uses, names)
+        chains = uses.globals | _kinds.in_expressions(uses, names, self._strings)
         was_quiet, self.is_quiet = self.is_quiet, not self._warns_of_code
         texts += [self.variable(names, chain, way) for chain in sorted(chains)]
         self.is_quiet = was_quiet
@@ -473,7 +486,8 @@ class Walk:
         parameters = function.__code__.co_varnames[: function.__code__.co_argcount]
         defaults = self.bindings.attribute(function, "__defaults__") or ()
         given = dict(zip(reversed(parameters), reversed(defaults), strict=False))
-        return self.values(given | (function.__kwdefaults__ or {}), Way(function.__name__))
+        given |= self.bindings.items(self.bindings.attribute(function, "__kwdefaults__") or {})
+        return self.values(given, Way(function.__name__))
 
     def _heading(self, function: types.FunctionType, way: Way) -> str:
         # Most annotations never run.
