@@ -49,7 +49,8 @@ export class Texts {
         if (!/^\p{L}+$/u.test(value)) text = text.replaceAll(value, replacement);
       }
     }
-    text = text.replace(KEY_SHAPE, (it) => (LONG_RUN.test(it) ? SECRET : it));
+    const isKey = (it: string) => LONG_RUN.test(it) && (this.#isTaped || /\d/.test(it));
+    text = text.replace(KEY_SHAPE, (it) => (isKey(it) ? SECRET : it));
     const placeless = withoutRoot(text, this.#root);
     this.hasRoot ||= placeless !== text;
     return JSON.stringify(placeless);

@@ -3,7 +3,7 @@
 import { types } from "node:util";
 
 import type { Facts } from "./facts.js";
-import { builtInMembers, isOfRuntime, isPlain, nameOf } from "./objects.js";
+import { builtInMembers, isOfRuntime, isPlain, memberOf, nameOf } from "./objects.js";
 import { META_ENV, type Path, importOf, isNative, textOf } from "./source.js";
 
 /** What that needs of the walk. */
@@ -24,7 +24,8 @@ const DYNAMIC = new Map([
   ["eval", "eval"],
 ]);
 const READS_REGION =
-  /^([gs]et(Hours|Date|Day|Month|FullYear|TimezoneOffset)|to(Date|Time)String|toLocale\w+)$/;
+  /\b(new Date|Date\.parse|Intl|[gs]et(Minutes|Hours|Da(te|y)|Month|FullYear))\b/;
+const FORMATS = /\.(toLocale|localeCompare|to(Date|Time)String|getTimezoneOffset)/;
 let region: { variable?: string; text: string } | undefined;
 
 export class Globals {
@@ -39,8 +40,8 @@ export class Globals {
     // `JSON.stringify` calls `toJSON`.
     facts.members ??= [...new Set(["toJSON", ...(facts.text.match(/(?<=\.)[\w$]+/g) ?? [])])];
     const texts = facts.members.flatMap(builtInMembers).map((it) => this.#extension(it));
-    const hasRegion = !this.#walk.isTaped && facts.members.some((it) => READS_REGION.test(it));
-    return hasRegion ? [...texts, presentRegion()] : texts;
+    const hasRegion = READS_REGION.test(facts.text) || FORMATS.test(facts.text);
+    return hasRegion && !this.#walk.isTaped ? [...texts, presentRegion()] : texts;
   }
 
   describe([name, ...rest]: Path, facts: Facts): string {
@@ -64,6 +65,10 @@ export class Globals {
     if (typeof get === "function" && this.#walk.isOwn(get)) return this.#walk.describe(get, name);
     const isReplaced = typeof value === "function" && name !== "fetch" && this.#walk.isOwn(value);
     if (isReplaced && !this.#walk.isTaped) return this.#walk.follow(value, rest, facts, name);
+    // Node makes these on first use.
+    if (name === "crypto" || name === "performance") {
+      return this.#extension(memberOf(globalThis[name], rest[0] ?? ""));
+    }
     if (!property || value === undefined) return "";
     if (!property.enumerable && property.configurable && Object(value) === value) {
       return this.#hidden(value as object, [name, ...rest], facts);

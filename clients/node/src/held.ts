@@ -33,6 +33,7 @@ interface Search {
   /** How many more entries it may look at. */
   left: number;
   seen: Set<object>;
+  isInInstance: boolean;
 }
 
 /** How much of a mutable object is searched for functions at each call. */
@@ -93,7 +94,8 @@ export class Held {
 
   #begin(value: object, name: string, isState: boolean): string {
     if (largeData.has(value)) return "";
-    const search: Search = { found: [], left: MAX_ENTRIES, seen: new Set() };
+    const isInInstance = this.#walk.ownClassOf(value) !== undefined;
+    const search: Search = { found: [], left: MAX_ENTRIES, seen: new Set(), isInInstance };
     const last = this.#last.size;
     this.#search(value, { name, levels: MAX_LEVELS, isState }, search);
     const hasCode = search.found.length > 0 || this.#last.size > last;
@@ -128,7 +130,7 @@ export class Held {
       if (methods.some(drains)) continue;
       if (typeof value === "object") {
         // In a table, it matters which class is where. An instance may fill its fields later.
-        const isInTable = !type && !at.isState && at.levels === MAX_LEVELS;
+        const isInTable = !type && !at.isState && !search.isInInstance;
         const kind = isInTable && this.#walk.ownClassOf(value);
         if (kind) search.found.push(this.#texts.describe(step) + nameOf(kind));
         this.#search(value, { name, levels, isState: at.isState || methods.some(changes) }, search);

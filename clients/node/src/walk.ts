@@ -194,7 +194,8 @@ export class Walk {
     const inherited = () =>
       parent && !Object.hasOwn(parent, "constructor") ? this.#object(parent, name) : "";
     const own = () => this.#properties(value, name, Reflect.ownKeys(value));
-    return this.#later(value, () => own() + inherited());
+    const type = this.#ownClassOf(value);
+    return this.#later(value, () => own() + inherited() + (type ? this.#value(type, { name }) : ""));
   }
 
   #ownClassOf(value: object): object | undefined {
@@ -355,6 +356,7 @@ export class Walk {
       const all = new Set([value]);
       for (const it of all) {
         if (this.#isOwn(it)) return true;
+        functionsIn(this.#facts(it).target).forEach((target) => all.add(target));
         if (all.size > MAX_COMPOSED || isNative(this.#facts(it).text)) continue;
         for (const [, given] of this.#given(it)) functionsIn(given).forEach((g) => all.add(g));
       }

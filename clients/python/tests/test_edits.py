@@ -48,6 +48,10 @@ def scaled(factor):
 # «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
 # only the loaded class shows.
 FOLLOWED = {
+    "table for a class": "B = {'a': «1|2»}\n@library.hide(B)\nclass A: pass" + USE,
+    "captured steps": "f = (lambda A: tool(pure=True, key=None)(lambda: A))((«min, max|max, min»))",
+    "moved overload": "A, b, c = functools.singledispatch(lambda _: 0), lambda _: 1, lambda _: 2\n"
+    "A.register(int, b), A.register(str, «b|c»), A.register(float, c)" + USE,
     "query that is passed on": "V = «1|2»\ndef b(a, q): a.query(q)\nA = lambda a: b(a, '@V')" + USE,
     "own logger": "import logging\nclass B(logging.Logger): b = «1|2»\nA = B('a')" + USE,
     "setting that a library has used up": "@library.hide(«1|2»)\ndef A(): pass" + USE,
@@ -237,6 +241,7 @@ KEPT = {
 }
 # These edits count, except on a tape.
 LOCAL = [
+    "A = 'hf_AutoModelFor«Causal|Masked»LM'" + USE,
     "setattr(library.Step, 'b', lambda _: «1|2»)\nA = lambda: library.Agent().tools[0].b()" + USE,
     "@library.register\nclass B: b = «1|2»\nA = library.even" + KEYED,
     "import abc\nclass A(abc.ABC): pass\nA.register(«int|str»)" + USE,

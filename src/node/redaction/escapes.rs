@@ -47,10 +47,9 @@ fn after_escape(text: &str, character: char) -> Option<&str> {
             .encode_utf8(&mut [0; 4])
             .bytes()
             .try_fold(text, |text, byte| strip(text, &format!("%{byte:02x}"))),
-        // JSON within JSON has more backslashes.
-        '\\' => text.trim_start_matches('\\').strip_prefix(character).or_else(|| {
+        '\\' => after_backslashes(text).strip_prefix(character).or_else(|| {
             character.encode_utf16(&mut [0; 2]).iter().try_fold(text, |text, unit| {
-                strip(text.trim_start_matches('\\'), &format!("u{unit:04x}"))
+                strip(after_backslashes(text), &format!("u{unit:04x}"))
             })
         }),
         '&' => {
@@ -59,6 +58,12 @@ fn after_escape(text: &str, character: char) -> Option<&str> {
         }
         _ => None,
     }
+}
+
+/// JSON within JSON has more than one. Without a limit, a long run would take quadratic time.
+fn after_backslashes(text: &str) -> &str {
+    const MAX_BACKSLASHES: usize = 8;
+    &text[text.bytes().take(MAX_BACKSLASHES).take_while(|it| *it == b'\\').count()..]
 }
 
 const SHORT_FORMS: [(char, &str); 10] = [

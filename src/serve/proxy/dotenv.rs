@@ -52,8 +52,7 @@ impl Dotenv {
         let files = entries.map(|entry| entry.path()).chain(below.iter().chain(named).cloned());
         let files: BTreeSet<_> = files.filter(is_env_file).collect();
         let assignments = files.iter().flat_map(|file| read_file(file)).collect();
-        let is_pipe = |it: &PathBuf| fs::metadata(it).is_ok_and(|it| !it.is_file() && !it.is_dir());
-        Self { dirs: dirs.to_vec(), assignments, pipe: files.into_iter().find(is_pipe) }
+        Self { dirs: dirs.to_vec(), assignments, pipe: files.into_iter().find(|it| is_pipe(it)) }
     }
 
     pub(super) fn find(&self, name: &str) -> Found<'_> {
@@ -85,6 +84,11 @@ impl Dotenv {
             None => Found::One(first),
         }
     }
+}
+
+fn is_pipe(file: &Path) -> bool {
+    let Ok(target) = file.canonicalize() else { return false };
+    !target.is_file() && !target.is_dir() && target != Path::new("/dev/null")
 }
 
 fn read_file(file: &Path) -> Vec<Assignment> {

@@ -154,7 +154,8 @@ fn in_named_directories(text: &str) -> BTreeSet<PathBuf> {
     let joins =
         text.contains(".env") && literals().any(|it| it == ".env" || it.ends_with("}/.env"));
     // A package beside this one may load its own file.
-    let names = literals().filter(|it| joins || it.starts_with("../"));
+    let imports = text.contains("sys.path");
+    let names = literals().filter(|it| joins || imports && it.starts_with("../"));
     let names = names.filter(|it| it.contains(char::is_alphabetic) && !it.contains(' '));
     names.take(MAX_DIRECTORY_NAMES).map(|it| Path::new(it).join(".env")).collect()
 }

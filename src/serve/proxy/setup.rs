@@ -64,8 +64,10 @@ impl Setup {
         let dotenv = Dotenv::read(&options.dirs, &files, &env_files);
         for assignment in &dotenv.assignments {
             Redaction::learn(&assignment.name, &assignment.value);
-            // For Node's loaders, a comment needs no space before it.
-            if let Some((value, _)) = assignment.value.split_once('#') {
+            // For Node's loaders, a comment needs no space before it. A mere word is no secret.
+            if let Some((value, _)) = assignment.value.split_once('#')
+                && value.contains(|it: char| it.is_ascii_digit())
+            {
                 Redaction::learn(&assignment.name, value);
             }
         }

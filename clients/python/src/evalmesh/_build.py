@@ -30,6 +30,10 @@ class Record(dict[str, Any]):
         super().__init__(fields)
         self.name, self.hidden = name, hidden
 
+    def __hash__(self) -> int:  # type: ignore[override]
+        """It may be in a set, or the key of a dictionary, until it is built."""
+        return id(self)
+
 
 def build(value: Any, hint: Any, how: How) -> Any:
     if hint is Any or hint is object or hint is type(value):

@@ -12,6 +12,7 @@ import hashlib
 import importlib
 import inspect
 import pathlib
+import sys
 import uuid
 import zoneinfo
 from collections.abc import Callable
@@ -139,7 +140,11 @@ def register_type(kind: type[T], encode: Callable[[T], Any], decode: Callable[[A
     """
     if not isinstance(kind, type) or not callable(encode) or not callable(decode):
         raise TypeError("register_type takes a class and two functions")
-    codec = registered[kind] = Codec(f"user.{kind.__qualname__}", encode, decode)
+    # The module of a script has several names. Two libraries may both have a `URL`.
+    file = getattr(sys.modules.get(kind.__module__), "__file__", None)
+    package = kind.__module__.partition(".")[0] if file and _project.is_installed(file) else ""
+    name = ".".join(filter(None, ("user", package, kind.__qualname__)))
+    codec = registered[kind] = Codec(name, encode, decode)
     _by_name[codec.name] = codec
     text = getattr(encode, "__qualname__", "")
     if inspect.isfunction(encode) and not _project.is_installed(encode.__code__.co_filename):

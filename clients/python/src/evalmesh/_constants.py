@@ -58,6 +58,12 @@ class Texts:
         is_word = type(value) is str and len(value) >= _MIN_SECRET and len(value.split()) == 1
         return is_word and bool(_SECRET_NAME.search(name))
 
+    def _hide(self, key: re.Match[str]) -> str:
+        if not re.search(r"\d", key[0]):
+            # It may be a name, such as "hf_AutoModelForCausalLM".
+            self.local[key[0]] = None
+        return SECRET
+
     def describe(self, text: str) -> str:
         self.local |= dict.fromkeys(it for it in sorted(self._doubtful) if it in text)
         self.local |= dict.fromkeys(_upstream(it[1]) for it in _PROXY.finditer(text))
@@ -70,7 +76,7 @@ class Texts:
             if not value.isalpha():
                 text = text.replace(value, replacement)
         if self._hides_secrets:
-            text = _KEY_SHAPE.sub(SECRET, text)
+            text = _KEY_SHAPE.sub(self._hide, text)
         if self._root:
             text, count = self._root.subn("\0root", text)
             self.has_root |= count > 0

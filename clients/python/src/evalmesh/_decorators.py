@@ -49,6 +49,8 @@ def describe(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
             found += [walk.value(tuple(registry), way)] if walk.has_code else []
             if is_own(walk, function):
                 found += [public_name(it) for it in registry.values() if is_of_library(walk, it)]
+                handlers = list(registry.values())
+                found.append(str([handlers.index(it) for it in handlers]))
                 others = [it for it in registry.values() if not inspect.isfunction(it)]
                 found += [walk.value(it, way) for it in others]
         pending += held.values()

@@ -4,6 +4,7 @@ A client keeps the base URL that it was made with, which may be a provider's or 
 So each request is redirected as it is sent: to the tape that is in use, or else to its own server.
 """
 
+import asyncio
 import concurrent.futures
 import contextlib
 import importlib
@@ -51,6 +52,7 @@ class Door:
         self._patch(subprocess.Popen, "__init__", self._start_process)
         self._patch(threading.Thread, "start", self._start_thread)
         self._patch(concurrent.futures.ThreadPoolExecutor, "submit", self._submit)
+        self._patch(asyncio.BaseEventLoop, "call_soon_threadsafe", self._give_to_loop)
         _pools.in_use.append(self._tapes)
         self._patch(concurrent.futures.ProcessPoolExecutor, "submit", self._give_to_process)
         for name in ("apply_async", "_map_async", "imap", "imap_unordered"):
@@ -164,6 +166,14 @@ class Door:
             return function(*args, **kwargs)
 
         return submit(pool, task)
+
+    def _give_to_loop(self, give: Any, loop: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """An event loop in another thread works for the test that has last given it work."""
+        if threading.current_thread() is threading.main_thread():
+            for thread in list(self._owners):
+                if thread.ident == loop._thread_id:
+                    self._owners[thread] = self._tape()
+        return give(loop, *args, **kwargs)
 
     def _give_to_process(self, give: Any, pool: Any, /, *args: Any, **kwargs: Any) -> Any:
         if isinstance(pool, multiprocessing.pool.ThreadPool) or self._node.returncode is not None:

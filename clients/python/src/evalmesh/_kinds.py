@@ -27,6 +27,7 @@ DYNAMIC_IN_MODULES = {
     "os.path.expandvars",
     "click.get_current_context",
     "inspect.getsource",
+    "inspect.getmodule",
     "pydantic.ImportString",
     "sys.modules",
     "sys.argv",
@@ -48,7 +49,7 @@ DYNAMIC_IN_MODULES = {
 }
 # The objects in which libraries keep what a program has configured.
 SETTINGS = re.compile("(option|setting|config|params|flags|default|url|mode)s?$", re.IGNORECASE)
-DYNAMIC_METHODS = {"__subclasses__", "parse_args", "parse_known_args"}
+DYNAMIC_METHODS = {"__subclasses__", "f_globals", "parse_args", "parse_known_args"}
 READ_TIME_ZONE = {"astimezone", "fromtimestamp", "localtime", "mktime"}
 READ_ANNOTATIONS = {"get_type_hints", "get_annotations", "__annotations__", "annotation"}
 # The settings of these packages' wrappers do not change a result.
@@ -113,6 +114,8 @@ def order_in_set(value: Any) -> str:
     """As `repr`, but the same for all seeds of the hashes."""
     if type(value) is frozenset:
         return str(sorted(map(order_in_set, value)))
+    if dataclasses.is_dataclass(type(value)) and "frozenset(" in repr(value):
+        return order_in_set(tuple(getattr(value, it.name, 0) for it in dataclasses.fields(value)))
     has_sets = type(value) is tuple and "frozenset(" in repr(value)
     return str([*map(order_in_set, value)]) if has_sets else repr(value)
 
@@ -194,8 +197,7 @@ def in_expressions(
     texts = [*uses.texts, *(text for it in uses.globals for text in _texts_at(it, names))]
     texts += [it for it in others if "@" in it or "select" in it.lower()]
     words = {it for text in texts if "from" in text.lower() for it in re.findall(r"\w+", text)}
-    # Without any, the query may be an argument of the tool.
-    found = {it for it in words or list(names) if type(names.get(it)).__name__ in _TABLES}
+    found = {it for it in words if type(names.get(it)).__name__ in _TABLES}
     # Any database has an `execute`.
     if "sql" not in uses.names and "duckdb" not in {*uses.names, *names}:
         found.clear()
@@ -207,6 +209,19 @@ def in_expressions(
     if packages & {"pandas", "numexpr"}:
         found |= {it for text in texts for it in re.findall(r"\w+", text) if it in names}
     return {tuple(it.split(".")) for it in found}
+
+
+def tables_in(names: dict[str, Any]) -> list[str]:
+    return [name for name, it in list(names.items()) if type(it).__name__ in _TABLES]
+
+
+def is_code(value: Any) -> bool:
+    """Whether it is a function, class, module or annotation, or a tuple of these."""
+    if (kind := type(value)) is tuple:
+        return bool(value) and all(map(is_code, value))
+    if inspect.isroutine(value) or inspect.isclass(value) or inspect.ismodule(value):
+        return True
+    return is_hint(kind) or kind.__name__ == "ufunc"
 
 
 def _texts_at(chain: tuple[str, ...], names: Mapping[str, Any]) -> list[str]:

@@ -9,6 +9,7 @@ import contextlib
 import functools
 import hashlib
 import importlib
+import itertools
 import json
 import os
 import re
@@ -66,13 +67,13 @@ def secret_fields(value: Any, levels: int = 3) -> dict[str, str]:
         if type(item) not in (str, int, float):
             inner = secret_fields(item, levels - 1)
             found |= {f"{index}_{name}": it for name, it in inner.items()}
-    for name, item in list(fields.items())[:_MAX_FIELDS]:
+    for name, item in list(itertools.islice(fields.items(), _MAX_FIELDS)):
         if type(item).__name__ == "SecretStr":
             found[f"{name}_secret"] = item.get_secret_value()
         elif type(item) is not str:
             found |= secret_fields(item, levels - 1)
-        # A dictionary may have the labels of a form.
-        elif _SECRET_FIELD.search(str(name)) and (kind is not dict or re.search(r"\d", item)):
+        # Other objects may have the labels of a form, or the tokens of a text.
+        elif _SECRET_FIELD.search(str(name)) and (names or re.search(r"\d", item)):
             found[str(name)] = item
     return secrets(found)
 

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 _VERB = re.compile(
     r"(set|register|create_function)\w*|(add|use|configure|install|enable|disable|update)(_\w+)?"
 )
+_FROM = re.compile(r"from (\w+)[\w.]* import ([\w, ]+)")
 _ALIAS = re.compile(r"import (\w+)[\w.]*(?: as (\w+))?")
 # The settings of the others, such as `logging`, belong to the process.
 _OF_STANDARD = {"calendar", "codecs", "csv", "json", "locale", "mimetypes", "sqlite3", "xml"}
@@ -63,6 +64,8 @@ def _aliases(walk: "Walk", names: Mapping[str, Any], packages: set[str]) -> set[
         return set()
     found = {name for name, it in list(names.items()) if _kinds.package_of(it) in packages}
     found |= {alias or it for it, alias in _ALIAS.findall(text) if it in packages}
+    for package, taken in _FROM.findall(text):
+        found.update(re.findall(r"\w+", taken) if package in packages else ())
     # Parsing all files of a large project would take seconds.
     start = rf"(?m)(?:^|[:;])[ \t]*@?({'|'.join(map(re.escape, sorted(found)))})\b([\w.]*) *(.?)"
     return {

@@ -11,6 +11,7 @@ The texts are read from disk, so they never replace a loaded value. They only ad
 import ast
 import contextlib
 import copy
+import dataclasses
 import functools
 import importlib.util
 import inspect
@@ -23,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 from . import _codecs, _held, _kinds, _source
 from ._bindings import TOOL
 from ._constants import is_secret_name, without_secrets
-from ._values import SCALARS
+from ._values import SCALARS, attributes, field_names
 
 if TYPE_CHECKING:
     from ._walk import Walk
@@ -154,6 +155,8 @@ def _is_of_wrapper(statement: ast.stmt, value: Any) -> bool:
 def _is_neutral(decorator: ast.expr, names: Names) -> bool:
     called = decorator.func if isinstance(decorator, ast.Call) else decorator
     chain = next(_source.chains_in(called), ("",))
+    if any("callback" in str(it.arg) for it in getattr(decorator, "keywords", ())):
+        return False  # it may make the result
     return _kinds.package_of(names.get(chain[0])) in _kinds.NEUTRAL_PACKAGES - {"builtins"}
 
 
@@ -162,6 +165,8 @@ def is_plain(value: Any) -> bool:
     kind = type(value)
     if kind in (tuple, frozenset):
         return all(map(is_plain, value))
+    if dataclasses.is_dataclass(kind) and not attributes(value):
+        return all(is_plain(getattr(value, it, None)) for it in field_names(kind))
     if _held.is_machinery(kind):
         return True
     return value is None or kind in (*SCALARS, bool, re.Pattern) or _codecs.of(kind) is not None

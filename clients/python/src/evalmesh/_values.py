@@ -86,6 +86,9 @@ def encode(value: Any, named: bool = False, note: Callable[[Any], Any] | None = 
         if kind in _codecs.registered:
             raise TypeError(f"{kind.__qualname__} has no plain form")
         inner = encode(content(value), named)
+    elif kind is type and (value.__module__ == "numpy" or value in (*SCALARS, bool)):
+        # As in `dtype=numpy.float32`.
+        return {"@class": f"{value.__module__}.{value.__name__}"}
     elif kind is Buffer:
         return {"@sha256": hashlib.sha256(value.data).hexdigest()}
     else:

@@ -192,10 +192,16 @@ class Walk:
             self._unwarned.add(describe)
 
     def follow_globals(self, names: dict[str, Any], chains: list[tuple[str, ...]]) -> None:
-        """Adds variables to the key, without warnings."""
-        self._follow_last(
-            lambda: str([*filter(None, (self.variable(names, it, Way("")) for it in chains))])
-        )
+        """Adds the settings of a class to the key. A mutable one counts by its statement."""
+
+        def follow() -> str:
+            texts = [self.variable(names, it, Way("")) for it in chains]
+            for name, *_ in chains:
+                if type(names.get(name)) in (dict, list, set) and name not in self.unfollowed:
+                    self.variables[id(names), name] = names
+            return str([*filter(None, texts)])
+
+        self._follow_last(follow)
 
     def follow_hints(self, hints: Iterable[Any]) -> None:
         """Adds what the texts among them name. Any module of the code may evaluate them."""
@@ -207,7 +213,7 @@ class Walk:
             return "".join(self._in_hints(texts, names) for names in scopes)
 
         if texts and self.has_code:
-            self._last.append(follow)
+            self._follow_last(follow)
 
     def add_scope(self, module: str) -> None:
         """Lets the texts of annotations name the globals of this module, if it is the project's."""
@@ -414,7 +420,9 @@ class Walk:
                 self._keyed += [tool.inner] if has_key else []
                 return self.value(inner, way)
 
-            return f"{label}{self._later(function, describe, is_last=True)}"
+            # A tool warns itself, unless the code goes around it.
+            is_last = "__wrapped__" not in self.mentioned
+            return f"{label}{self._later(function, describe, is_last)}"
         if self.home.has(function.__globals__):
             return self._later(function, lambda: self._code(function, way))
         if not function.__closure__ and not _decorators.is_own(self, function):
@@ -453,6 +461,10 @@ class Walk:
         self._strings |= uses.texts
         for name in sorted(uses.names & _kinds.DYNAMIC_METHODS):
             self.leave_out(way.to(name))
+        if "sql" in uses.names and not any("from" in it.lower() for it in self._strings):
+            # The query may be an argument of the tool.
+            for name in _kinds.tables_in(names):
+                self.leave_out(way.to(name))
         if uses.names & _kinds.READ_TIME_ZONE:
             self.local["the time zone"] = self.bindings.attribute(time, "tzname"), time.timezone
         has_key = self._has_key(function)
@@ -470,7 +482,7 @@ class Walk:
             _libraries.note_import(self, chain)
         if self.has_code:
             self._follow_last(lambda: self._heading(function, way))
-            self._last.append(lambda: self._in_hints(uses.hints, names))
+            self._follow_last(lambda: self._in_hints(uses.hints, names))
         self._scopes[id(names)] = names
         own = way.to(function.__name__)
         if function is not self._tool:
@@ -555,8 +567,7 @@ class Walk:
         if (id(cell), name) in self._assigned:
             return "" if has_key else self.leave_out(Way(name))
         value = self.bindings.attribute(cell, "cell_contents")
-        is_code = inspect.isroutine(value) or inspect.isclass(value) or inspect.ismodule(value)
-        if has_key and not is_code:
+        if has_key and not _kinds.is_code(value):
             self.follow_code_in(value)
             return ""
         return f"{name}={self._attributes(value, chain[1:], Way(name))}"
