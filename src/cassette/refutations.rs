@@ -172,7 +172,10 @@ impl Refutations {
         let own =
             self.all.iter().filter(|it| it.by == *me && it.subject.topic() == subject.topic());
         let at = own.map(|it| it.at.saturating_add(1)).fold(self.now, u64::max);
-        let plain = Refutation::new(*me, subject, Finding::Failed, at);
+        let mut plain = Refutation::new(*me, subject, Finding::Failed, at);
+        // What an administrator forgets is gone for all, as with a retraction.
+        let topic = subject.topic();
+        plain.of_anybody = topic == topic.of_forgetting() && members.is_administrator(*me);
         let labels = BTreeSet::from([None, members.label(*me)]);
         labels.into_iter().map(|label| plain.with_list(label, list)).collect()
     }
@@ -223,6 +226,9 @@ impl Refutations {
         let Trust { me, members, .. } = &self.trust;
         if refutation.finding == Finding::Cleared {
             return false;
+        }
+        if refutation.finding == Finding::Failed && refutation.of_anybody {
+            return true;
         }
         let has_label = |label| refutation.has_label(label);
         let is_accepted = match accept {
@@ -399,6 +405,19 @@ mod tests {
         fleet.all.retain(|it| it.is_authorized(&fleet.members, key(DESK).node()));
         assert_eq!(fleet.on(LAPTOP).failures_for(&Accept::Members)[0].list, list);
         assert_eq!(fleet.on(NEXT_RUNNER).failures_for(&Accept::Members), []);
+    }
+
+    #[test]
+    fn only_an_administrator_forgets_for_a_label() {
+        let mut fleet = Fleet::refuted_by(LAPTOP);
+        let forgotten =
+            Subject::in_state(subject().topic().of_forgetting(), crate::id::Digest::of(b""));
+        for (signer, subject, count) in
+            [(FOUNDER, forgotten, 1), (DESK, forgotten, 0), (FOUNDER, subject(), 0)]
+        {
+            fleet.all = fleet.on(signer).fail(subject, ListHash::default());
+            assert_eq!(fleet.on(RUNNER).failures_for(&Accept::Members).len(), count);
+        }
     }
 
     #[test]

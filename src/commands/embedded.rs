@@ -221,10 +221,11 @@ async fn is_void(
     let found = host.answer_on_terms(id, host.accepted(), Terms::default()).await?;
     let Some(reply) = found.map(|answer| answer.reply) else { return Ok(false) };
     let (start, _) = Manifest::start_and_parts_of(&reply);
-    let refuted = host.refuted(start.topics(host).into()).await?;
+    let refuted = host.refuted(start.all_topics(host).collect()).await?;
     let mut comparison = Comparison::new(host, dirs, &refuted);
     let inputs: Vec<_> = read.keys().cloned().collect();
     Ok(refuted.may_have_dropped(&start)
+        || (!reply.status.is_ok() && refuted.against_failure(&start, host).next().is_some())
         || (reply.status.is_ok()
             && comparison
                 .objection(&start, &inputs, read, Environment::OfProcess)

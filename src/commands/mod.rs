@@ -287,6 +287,9 @@ async fn commit(
             if let Some(read) = failed_on {
                 cache.announce_unrecorded_failure(read, &reason).await;
             }
+            if status.success() {
+                cache.announce_pass().await?;
+            }
             let status = shell_status(status).into();
             if cache.note_unrecorded(status, &reason, None).await? {
                 return Err(Unrecordable::Flaky);

@@ -52,8 +52,20 @@ impl Start {
     }
 
     /// The topics whose failures count. Those within a namespace do not leave it.
-    pub(crate) fn topics(&self, host: &Host) -> [Topic; 2] {
-        [self.topic, self.topic_in(host)]
+    pub(crate) fn topics(&self, host: &Host) -> [Topic; 4] {
+        let forgotten = self.of_forgetting();
+        [self.topic, self.topic_in(host), forgotten.topic, forgotten.topic_in(host)]
+    }
+
+    /// Those, and the topics of its passes.
+    pub(crate) fn all_topics(&self, host: &Host) -> impl Iterator<Item = Topic> + use<> {
+        let of_passes = [self.topic, self.topic_in(host)].map(Topic::of_passes);
+        self.topics(host).into_iter().chain(of_passes).collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// What `--forget` signs its failure with.
+    pub(crate) fn of_forgetting(&self) -> Self {
+        Self::new(self.topic.of_forgetting(), self.at)
     }
 
     /// Notes the accepted failures of its topics.
@@ -191,6 +203,27 @@ impl Refuted {
         let topics = run.topics(host);
         let failures = self.0.failures.iter();
         failures.filter(move |it| topics.contains(&it.subject.topic()) && !run.knew(it))
+    }
+
+    /// What says that a command has passed or was forgotten, unknown to a run that has failed.
+    pub(crate) fn against_failure(
+        &self,
+        run: &Start,
+        host: &Host,
+    ) -> impl Iterator<Item = Subject> {
+        let of_failures = [run.topic, run.topic_in(host)];
+        let topics: Vec<_> = run.all_topics(host).filter(|it| !of_failures.contains(it)).collect();
+        let news = self.0.failures.iter().filter(|it| !run.knew(it));
+        news.map(|it| it.subject).filter(move |it| topics.contains(&it.topic()))
+    }
+
+    /// Whether a failure may have come after the last statement of a pass. Others may accept both
+    /// that failure and this caller.
+    pub(crate) fn has_failure_since(&self, topic: Topic, pass: Subject) -> bool {
+        let passed_at = self.0.failures.iter().find(|it| it.subject == pass).map_or(0, |it| it.at);
+        let passed = Start::new(topic, passed_at);
+        let mut all = self.0.failures.iter().chain(&self.0.unaccepted);
+        all.any(|it| it.subject.topic() == topic && passed.may_precede(it.at))
     }
 
     /// Whether it has a failure of any command that a run did not know of.

@@ -37,6 +37,9 @@ use crate::observe;
 /// one as a part.
 pub(crate) const NESTED_RUN_VAR: &str = "EVALMESH_INSIDE";
 
+/// A new number takes all answers out of use, as a new topic for their failures requires.
+const REVISION: u8 = 1;
+
 /// Larger files are identified by their size and times, because hashing them takes too long.
 pub(crate) const MAX_HASHED_BYTES: u64 = 512 * 1024 * 1024;
 
@@ -303,7 +306,7 @@ impl Question {
         identity.add_to(&mut variables);
         add_escaped_paths(&mut variables, &dirs);
         add_way(&mut variables, env, cwd, &dirs);
-        Some(with_invocation(failures_key(&variables), &project, &dirs, cwd, argv))
+        Some(failures_key(with_invocation(system_key(), &project, &dirs, cwd, argv), &variables))
     }
 
     pub(crate) fn part_kind(&self) -> Option<PartKind> {
@@ -335,8 +338,9 @@ impl Question {
 
     /// Names the command with its variables, however it was started and on any streams.
     pub(crate) fn key_of_failures(&self) -> Digest {
-        let key = failures_key(&self.variables);
-        with_invocation(key, &self.project, &self.dirs, &self.cwd, self.keyed_line())
+        let line =
+            with_invocation(system_key(), &self.project, &self.dirs, &self.cwd, self.keyed_line());
+        failures_key(line, &self.variables)
     }
 
     /// The hash of what an answer depends on besides the key and the inputs.
@@ -513,11 +517,15 @@ fn set_variable(env: &mut Vec<(OsString, OsString)>, name: &OsStr, value: &OsStr
 
 fn system_key() -> Key {
     let system = [std::env::consts::OS, std::env::consts::ARCH].join(" ");
-    Key::new("command").with(system).and(profile::digest())
+    Key::new("command").with(system).with([REVISION]).and(profile::digest())
 }
 
-fn failures_key(variables: &Variables) -> Key {
-    system_key().with("failures").and(variables.digest_for_any_caller())
+/// Only its second half depends on the variables.
+fn failures_key(line: Digest, variables: &Variables) -> Digest {
+    let whole = Key::new("failures").and(line).and(variables.digest_for_any_caller()).finish();
+    let mut bytes = *whole.as_bytes();
+    bytes[..16].copy_from_slice(&line.as_bytes()[..16]);
+    Digest::from_bytes(bytes)
 }
 
 /// Completes a key with the settings, the folder and each argument.

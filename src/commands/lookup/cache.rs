@@ -10,6 +10,7 @@ mod before;
 mod bucket;
 mod conflicts;
 mod forget;
+mod passes;
 mod piped;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -326,6 +327,9 @@ impl<'a> Cache<'a> {
 
     /// Records the answer of a run, unless `conflicts` objects.
     pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
+        if answer.reply.status.is_ok() {
+            self.announce_pass().await?;
+        }
         let committed = self.record(answer).await;
         // A first failure is not cached, but leaves a marker.
         for (state, list) in std::mem::take(&mut self.added) {
@@ -375,7 +379,10 @@ impl<'a> Cache<'a> {
         };
         self.added = of_verdict.into_iter().chain([(state, list)]).collect();
         let own: Vec<_> = self.added.iter().map(|(state, _)| *state).collect();
-        let admitted = self.admit(&own, doubt.is_some(), &reply).await;
+        let mut admitted = self.admit(&own, doubt.is_some(), &reply).await;
+        if admitted.is_ok() && !has_failed && Box::pin(self.is_flaky_elsewhere(&inputs)).await? {
+            admitted = Err(Unrecordable::Flaky);
+        }
         if is_part {
             self.part = Some(self.as_part(state, &reply, None)?);
         }

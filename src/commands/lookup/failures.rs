@@ -239,7 +239,7 @@ impl<'a> Comparison<'a> {
         let has_bucket = self.host.ask_bucket(fetch).await? != BucketResponse::NoBucket;
         let mut doubt = None;
         for failure in failures {
-            let is_shared = failure.subject.topic() == pass.topic;
+            let is_shared = failure.subject.topic().of_forgetting() == pass.topic.of_forgetting();
             let host = if is_shared { self.host.without_scope() } else { self.host.clone() };
             let is_later = pass.may_precede(failure.at);
             if let Some(list) =

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::commands::key::input::Input;
 use crate::commands::key::question::Question;
-use crate::id::{ContentId, Digest};
+use crate::id::Digest;
 use crate::message::Topic;
 
 /// The marker of `--local`.
@@ -41,7 +41,8 @@ pub(crate) fn marker(key_of_failures: Digest) -> PathBuf {
 
 /// The topic under which the failures with this key are signed.
 pub(crate) fn topic(key_of_failures: Digest) -> Topic {
-    Topic::of(ContentId::of(key_of_failures.as_bytes()))
+    let (line, variables) = key_of_failures.as_bytes().split_at(16);
+    Topic::of_failures(line, variables)
 }
 
 /// The topics of the markers among these inputs.

@@ -11,6 +11,8 @@ pub(crate) enum Unreplayable {
     Refuted,
     #[error("one of its parts has ended differently since; see `evalmesh flaky`")]
     RefutedPart,
+    #[error("it was made from a failure, and that command has since passed or was forgotten")]
+    PassedSince,
     #[error("it was made with a part from a node that is not accepted")]
     ForeignPart,
     #[error("it was made with a part that has been retracted")]

@@ -31,6 +31,22 @@ impl Topic {
         Self(padded(&blake3::derive_key("evalmesh 2026-12-29 refuted v1", id.as_bytes())))
     }
 
+    /// That of a command's failures. Its first half does not depend on the variables.
+    pub(crate) fn of_failures(line: &[u8], variables: &[u8]) -> Self {
+        let half = |bytes| padded::<8>(&Self::of(ContentId::of(bytes)).0);
+        Self(padded([half(line), half(variables)].as_flattened()))
+    }
+
+    /// That of the same command with any variables, under which it is forgotten.
+    pub(crate) fn of_forgetting(self) -> Self {
+        Self(padded(&self.0[..8]))
+    }
+
+    /// Under this, a [`Finding::Failed`] says that the command has passed after a failure.
+    pub(crate) fn of_passes(self) -> Self {
+        self.within("\0passed")
+    }
+
     /// The same topic in a namespace.
     pub(crate) fn within(self, scope: &str) -> Self {
         Self::of(ContentId::of(&[&self.0, scope.as_bytes()].concat()))
@@ -120,6 +136,7 @@ pub(crate) struct Refutation {
     /// In microseconds since 1970.
     pub(crate) at: u64,
     /// For `Cleared`: whether that holds for the refutations of all, and not only the signer's.
+    /// For `Failed`: whether it counts for all callers.
     pub(crate) of_anybody: bool,
     /// The signer's label. The fleet forgets that of a short-lived member, and that must not revive
     /// what it has refuted.

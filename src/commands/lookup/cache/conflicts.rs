@@ -158,8 +158,10 @@ impl Cache<'_> {
         let refuted = if parts.is_empty() && start.topic == self.start.topic {
             &self.refuted
         } else {
-            let mut topics: Vec<_> = starts().flat_map(|it| it.topics(self.host)).collect();
-            topics.dedup();
+            // Compilers sign neither failures nor passes.
+            let signing = parts.iter().filter(|it| !it.is_compiler).map(|it| &it.start);
+            let mut topics: Vec<_> =
+                signing.chain([start]).flat_map(|it| it.all_topics(self.host)).collect();
             topics.extend(parts.iter().filter_map(|part| part.subject).map(Subject::topic));
             topics.extend(parts.iter().filter_map(|part| part.failed_topic));
             &self.host.refuted(topics).await?
@@ -177,6 +179,18 @@ impl Cache<'_> {
         }
         if starts().any(|it| refuted.may_have_dropped(it)) {
             return Ok(Some(Unreplayable::BeyondHorizon));
+        }
+        // A pass with the same key has compared itself with this failure. A tool cannot tell which
+        // those are, and its command must agree with it.
+        let own = self.subject_of_passes()?;
+        let is_other_pass = |it: Subject| {
+            self.question.embedding.is_some() || it != own && it.topic() == own.topic()
+        };
+        let mut failed = parts.iter().filter(|it| !it.has_passed && !it.is_compiler);
+        if !has_passed && refuted.against_failure(start, self.host).any(is_other_pass)
+            || failed.any(|it| refuted.against_failure(&it.start, self.host).next().is_some())
+        {
+            return Ok(Some(Unreplayable::PassedSince));
         }
         if parts.iter().any(|part| refuted.has_part(part)) {
             return Ok(Some(Unreplayable::RefutedPart));
@@ -201,12 +215,16 @@ impl Cache<'_> {
 
     /// Tells the fleet that the command has failed with these inputs. A compiler's failures are too
     /// many, as in `configure`, and the command around it tells of its own.
-    pub(crate) async fn announce_failure(&self, mut inputs: Inputs) {
+    pub(crate) async fn announce_failure(&self, inputs: Inputs) {
+        self.announce_failure_of(&self.start, inputs).await;
+    }
+
+    pub(super) async fn announce_failure_of(&self, start: &Start, mut inputs: Inputs) {
         if self.question.is_compiler() {
             return;
         }
         inputs.remove(&input_of_failures());
-        let announce = failures::announce(self.host, self.question, &self.start, &inputs);
+        let announce = failures::announce(self.host, self.question, start, &inputs);
         // On a full disk the statement holds nonetheless, and the run may yet refute a pass.
         if let Err(error) = Box::pin(announce).await {
             tracing::debug!(%error, "a failure is not saved");
@@ -440,6 +458,9 @@ impl Cache<'_> {
             subjects.push((Subject::in_state(topic, state.digest), finding));
             subjects.push((Subject::of_answer(*id), Finding::Outdated));
         }
+        if !self.question.is_compiler() {
+            subjects.push((self.subject_for_other_keys()?, Finding::Flaky));
+        }
         let mut findings = Findings { subjects, other: me, program: String::new() };
         if is_shared {
             findings.subjects.retain(|(subject, _)| *subject != reported);
@@ -512,7 +533,7 @@ impl Cache<'_> {
     }
 
     /// The command with its variables, on any kind of terminal, in the host's scope.
-    fn topic(&self) -> Result<Topic, EvalError> {
+    pub(super) fn topic(&self) -> Result<Topic, EvalError> {
         let key =
             Key::new("topic").and(self.key(Scope::Shared)).and(self.question.variables.digest());
         Ok(Topic::of(self.host.entry(FLAKY, key.finish())?.id))
@@ -520,7 +541,7 @@ impl Cache<'_> {
 
     /// That, and those of its failures.
     fn topics(&self) -> Result<Vec<Topic>, EvalError> {
-        Ok(self.start.topics(self.host).into_iter().chain([self.topic()?]).collect())
+        Ok(self.start.all_topics(self.host).chain([self.topic()?]).collect())
     }
 
     fn subjects(&self, states: &[State]) -> Result<Vec<Subject>, EvalError> {

@@ -83,7 +83,7 @@ impl Cache<'_> {
         let portable =
             known.filter(|(input, _)| !matches!(input.kind, Kind::Variable | Kind::Stamp));
         let inputs = portable.map(|(input, fingerprint)| (input.clone(), *fingerprint));
-        caches[0].announce_failure(inputs.collect()).await;
+        caches[0].announce_failure_of(&caches[0].start.of_forgetting(), inputs.collect()).await;
     }
 
     /// Retracts the records of a key that have one of these [`Trace::inputs_digest`]s. Returns the

@@ -51,13 +51,45 @@ fn the_failure_of_a_nested_run_with_its_own_lookup_ends_the_pass() {
 }
 
 #[test]
-fn an_answer_that_was_made_from_a_failure_ends_when_that_is_flaky() {
+fn an_answer_that_was_made_from_a_failure_ends_with_a_pass_or_a_forget() {
     let machine = Machine::new("");
     let tolerant = ["sh", "-c", "sh suite.sh || echo unsupported"];
-    assert!(machine.behaves("exit 1").run(&tolerant).is_cached() && machine.has_passed(&tolerant));
-    machine.behaves("true").run(&SUITE);
-    machine.behaves("exit 1").attempt(&["run", "--fresh"], &OTHER_SUITE);
-    assert!(!machine.has_passed(&tolerant));
+    for (options, line) in [(&["run"][..], SUITE), (&["run"], TEST), (&["run", "--forget"], TEST)] {
+        machine.behaves("exit 1").attempt(&["run", "--forget"], &TEST);
+        assert!(machine.run(&tolerant).is_cached() && machine.has_passed(&tolerant));
+        machine.behaves("true").attempt(options, &line);
+        assert!(!machine.has_passed(&tolerant), "{options:?} {line:?}");
+    }
+}
+
+#[test]
+fn a_cached_failure_ends_with_a_pass_within_another_command_or_on_its_own() {
+    for (fails, passes) in [(TEST, SUITE), (SUITE, TEST)] {
+        let machine = Machine::new("");
+        machine.behaves("echo old; exit 1").run(&fails);
+        machine.run(&fails);
+        assert_eq!(machine.behaves("echo new").run(&fails).out, "old\n");
+        machine.run(&passes);
+        assert_eq!(machine.run(&fails).out, "new\n");
+    }
+}
+
+#[test]
+fn a_flaky_command_is_not_cached_as_a_part_until_its_inputs_change() {
+    let machine = Machine::new("");
+    machine.behaves("cat source").edit("1").test(&[]);
+    machine.behaves("cat source; exit 1").test(&["--fresh"]);
+    assert!(!machine.behaves("cat source").run(&SUITE).is_cached());
+    assert!(machine.edit("2").run(&SUITE).is_cached());
+}
+
+#[test]
+fn a_forget_ends_the_commands_in_which_it_was_no_part_with_any_variables() {
+    let machine = Machine::new("");
+    let line = ["sh", "-c", &format!("OTHER=1 {}", nested("--timeout 1m"))];
+    assert!(machine.behaves("true").run(&line).is_cached() && machine.has_passed(&line));
+    machine.test(&["--forget"]);
+    assert!(!machine.has_passed(&line));
 }
 
 #[test]
