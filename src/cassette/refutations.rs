@@ -172,12 +172,17 @@ impl Refutations {
         let own =
             self.all.iter().filter(|it| it.by == *me && it.subject.topic() == subject.topic());
         let at = own.map(|it| it.at.saturating_add(1)).fold(self.now, u64::max);
-        let mut plain = Refutation::new(*me, subject, Finding::Failed, at);
-        // What an administrator forgets is gone for all, as with a retraction.
-        let topic = subject.topic();
-        plain.of_anybody = topic == topic.of_forgetting() && members.is_administrator(*me);
+        let plain = Refutation::new(*me, subject, Finding::Failed, at);
         let labels = BTreeSet::from([None, members.label(*me)]);
-        labels.into_iter().map(|label| plain.with_list(label, list)).collect()
+        let mut all: Vec<_> =
+            labels.into_iter().map(|label| plain.with_list(label, list)).collect();
+        // What an administrator forgets is gone for all, as with a retraction.
+        if subject.topic() == subject.topic().of_forgetting() && members.is_administrator(*me) {
+            let mut for_all = plain.with_list(None, list);
+            for_all.of_anybody = true;
+            all.push(for_all);
+        }
+        all
     }
 
     /// The open ones that are meant for people, whether they count here or not. Newest first.
@@ -209,8 +214,11 @@ impl Refutations {
     pub(crate) fn clear(&self, subjects: &[Subject]) -> Vec<Refutation> {
         let me = self.trust.me;
         let of_anybody = self.trust.members.is_administrator(me);
-        let named = subjects.iter().flat_map(|subject| self.of(*subject));
-        let runs: BTreeSet<_> = named.map(|it| (it.by, it.at)).collect();
+        let runs_of = |subject| self.of(subject).map(|it| (it.by, it.at));
+        let runs: BTreeSet<_> = subjects.iter().copied().flat_map(runs_of).collect();
+        // A run also names its parts, which have signed refutations of their own.
+        let of_runs = self.all.iter().filter(|it| runs.contains(&(it.by, it.at)));
+        let runs: BTreeSet<_> = of_runs.flat_map(|it| runs_of(it.subject)).collect();
         let is_meant = |it: &&Refutation| {
             (of_anybody || it.by == me) && runs.contains(&(it.by, it.at)) && self.is_open(it)
         };

@@ -26,7 +26,11 @@ impl RetractionStore {
         for retraction in retractions::load(&*storage)? {
             set.insert(retraction);
         }
-        let (is_empty, written) = (AtomicBool::new(set.len() == 0), Mutex::new(set.summary.end));
+        let written = Mutex::new(set.summary.end);
+        for retraction in retractions::load_spare(&*storage)? {
+            set.insert(retraction);
+        }
+        let is_empty = AtomicBool::new(set.len() == 0);
         Ok(Self { storage, set: RwLock::new(set), is_empty, written })
     }
 
@@ -50,6 +54,12 @@ impl RetractionStore {
         !self.is_empty() && self.read().of_question(id).any(test)
     }
 
+    #[cfg(feature = "net")]
+    pub(super) fn reserve(&self) -> io::Result<()> {
+        let _writing = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        retractions::reserve(&*self.storage)
+    }
+
     /// Writes what the file lacks, which may include what an earlier call failed to write.
     pub(super) fn save(&self) -> io::Result<()> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
@@ -61,12 +71,41 @@ impl RetractionStore {
         if new.is_empty() {
             return Ok(());
         }
-        let rows = retractions::append(&*self.storage, &new)?;
+        let rows = retractions::append(&*self.storage, &new).inspect_err(|_| {
+            if let Err(error) = retractions::store_spare(&*self.storage, &new) {
+                tracing::debug!(%error, "retractions are only in memory");
+            }
+        })?;
         *written = end;
         // Most rows may have been replaced by later ones.
         if rows > (2 * self.read().len() + MAX_RETRACTED) as u64 {
             retractions::store(&*self.storage, &since(0).0)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(all(test, feature = "net"))]
+mod tests {
+    use super::*;
+    use crate::id::Digest;
+    use crate::identity::Identity;
+    use crate::ledger::FileStorage;
+
+    #[test]
+    fn what_the_file_has_refused_outlasts_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = Arc::new(FileStorage::new(dir.path()));
+        let store = RetractionStore::load(storage.clone()).unwrap();
+        store.reserve().unwrap();
+        let answer = (ContentId::of(b"a"), Digest::of(b"a"));
+        let retraction = Retraction::sign(&Identity::from_seed([1; 32]), answer, 1, false);
+        store.insert(&mut vec![retraction]);
+        std::fs::create_dir(dir.path().join("retractions")).unwrap();
+        store.save().unwrap_err();
+
+        std::fs::remove_dir(dir.path().join("retractions")).unwrap();
+        RetractionStore::load(storage.clone()).unwrap().save().unwrap();
+        assert_eq!(retractions::load(&*storage).unwrap(), [retraction]);
     }
 }

@@ -262,10 +262,11 @@ impl Cassette {
         (self.describe(retractions.into_iter()), store.save())
     }
 
-    /// Writes the retractions that a full disk has refused.
+    /// Writes the retractions that a full disk has refused, and reserves room for such ones.
     #[cfg(feature = "net")]
     pub(crate) fn save_retractions(&self) -> io::Result<()> {
-        self.inner.retractions.save()
+        self.inner.retractions.save()?;
+        self.inner.retractions.reserve()
     }
 
     /// Removes the refutations from a peer's page that are too many and too far in the future.
@@ -299,7 +300,7 @@ impl Cassette {
         let is_complete = retractions.len() == new;
         let (stored, saved) = self.store_retractions(retractions);
         if let Err(error) = saved {
-            tracing::warn!(%error, "retractions are not saved; peers send them after a restart");
+            tracing::warn!(%error, "retractions are not in their file yet");
         }
         CheckedRetractions::Stored { stored, is_complete }
     }

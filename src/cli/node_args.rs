@@ -23,7 +23,7 @@ pub(super) struct NodeArgs {
     #[command(flatten)]
     pub(super) data: DataDir,
     /// If no node is running, do not start one in the background: use the data directory directly,
-    /// without peers.
+    /// without peers. Native commands then run uncached.
     #[arg(long, env = "EVALMESH_NO_DAEMON", value_parser = clap::builder::FalseyValueParser::new())]
     no_daemon: bool,
 }

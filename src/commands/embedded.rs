@@ -225,7 +225,8 @@ async fn is_void(
     let mut comparison = Comparison::new(host, dirs, &refuted);
     let inputs: Vec<_> = read.keys().cloned().collect();
     Ok(refuted.may_have_dropped(&start)
-        || (!reply.status.is_ok() && refuted.against_failure(&start, host).next().is_some())
+        || (!reply.status.is_ok()
+            && refuted.against_failure(&start, host).any(|it| it != start.passes_in_tools(host)))
         || (reply.status.is_ok()
             && comparison
                 .objection(&start, &inputs, read, Environment::OfProcess)

@@ -13,12 +13,41 @@ use crate::identity::Signature;
 use crate::message::Retraction;
 
 const FILE: &str = "retractions";
+/// Has room for the rows that a full disk refuses. Their signer may be a CI job that never returns.
+const SPARE_FILE: &str = "retractions.spare";
+const SPARE_ROWS: usize = 1024;
 const ROW_LEN: usize = 3 * 32 + 8 + 1 + 64 + 4;
 
 /// Reads all intact rows.
 pub(crate) fn load(storage: &dyn Storage) -> Result<Vec<Retraction>, OpenError> {
-    let error = |source| OpenError::io(storage.locate(FILE), source);
-    let Some(file) = open_if_exists(storage, FILE).map_err(error)? else { return Ok(Vec::new()) };
+    read(storage, FILE)
+}
+
+/// Reads what [`store_spare`] has written. [`load`] may have those rows too.
+pub(crate) fn load_spare(storage: &dyn Storage) -> Result<Vec<Retraction>, OpenError> {
+    read(storage, SPARE_FILE)
+}
+
+/// Takes the space for [`store_spare`].
+#[cfg(feature = "net")]
+pub(crate) fn reserve(storage: &dyn Storage) -> io::Result<()> {
+    let file =
+        open_if_exists(storage, SPARE_FILE)?.map_or_else(|| storage.create_new(SPARE_FILE), Ok)?;
+    let len = file.len()?;
+    let missing = (SPARE_ROWS * ROW_LEN).saturating_sub(usize::try_from(len).unwrap_or(usize::MAX));
+    file.write_at(&vec![0; missing], len)
+}
+
+/// Writes the first rows that [`append`] has failed to write, over those of earlier calls.
+pub(crate) fn store_spare(storage: &dyn Storage, retractions: &[Retraction]) -> io::Result<()> {
+    let Some(file) = open_if_exists(storage, SPARE_FILE)? else { return Ok(()) };
+    file.write_at(&encode(&retractions[..retractions.len().min(SPARE_ROWS)]), 0)?;
+    file.sync()
+}
+
+fn read(storage: &dyn Storage, name: &str) -> Result<Vec<Retraction>, OpenError> {
+    let error = |source| OpenError::io(storage.locate(name), source);
+    let Some(file) = open_if_exists(storage, name).map_err(error)? else { return Ok(Vec::new()) };
     Ok(read_all(&*file).map_err(error)?.chunks_exact(ROW_LEN).filter_map(decode).collect())
 }
 

@@ -23,10 +23,23 @@ use crate::request::{Class, Code, Engine, Program, Request, Terms};
 
 /// Limit on the signers that a [`Start`] learns of at once.
 const MAX_SIGNERS: usize = 32;
+/// For so long after a failure, each pass is signed, since the clocks may differ.
+const PASS_MARGIN_MICROS: u64 = 30_000_000;
 
 /// The refutations and failures that count for a caller.
 #[derive(Debug, Default)]
-pub(crate) struct Refuted(Statements);
+pub(crate) struct Refuted {
+    all: Statements,
+    /// The subjects of the open refutations. No run counts as later than a failure among them.
+    flaky: BTreeSet<Subject>,
+}
+
+impl From<Statements> for Refuted {
+    fn from(all: Statements) -> Self {
+        let flaky = all.disagreements.iter().filter(|it| it.is_open).map(|it| it.subject).collect();
+        Self { all, flaky }
+    }
+}
 
 /// The start of a run, and which failures of its command were known by then.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +76,15 @@ impl Start {
         self.topics(host).into_iter().chain(of_passes).collect::<BTreeSet<_>>().into_iter()
     }
 
+    /// What the passes of the command within tools sign.
+    pub(crate) fn passes_in_tools(&self, host: &Host) -> Subject {
+        Subject::in_state(self.topic_in(host).of_passes(), Digest::of(b"tool"))
+    }
+
+    pub(crate) fn knowing_all(&self) -> Self {
+        Self { known_of_others: u64::MAX, ..Self::new(self.topic, self.at) }
+    }
+
     /// What `--forget` signs its failure with.
     pub(crate) fn of_forgetting(&self) -> Self {
         Self::new(self.topic.of_forgetting(), self.at)
@@ -70,12 +92,12 @@ impl Start {
 
     /// Notes the accepted failures of its topics.
     pub(crate) fn learn(&mut self, refuted: &Refuted) {
-        self.note(&refuted.0.failures, u64::MAX);
+        self.note(&refuted.all.failures, u64::MAX);
     }
 
     /// Notes failures that are found only after the run, as far as they came before it.
     pub(crate) fn learn_earlier(&mut self, refuted: &Refuted) {
-        let mut earlier = refuted.0.failures.clone();
+        let mut earlier = refuted.all.failures.clone();
         earlier.retain(|it| it.at < self.at);
         self.note(&earlier, self.at.saturating_sub(CLOCK_MARGIN_MICROS));
     }
@@ -83,7 +105,7 @@ impl Start {
     /// Notes the others, for the callers who accept both them and this run.
     pub(crate) fn learn_unaccepted(&mut self, refuted: &Refuted) {
         // Their dates must not hide the later failures of accepted signers.
-        self.note(&refuted.0.unaccepted, self.at.saturating_sub(CLOCK_MARGIN_MICROS));
+        self.note(&refuted.all.unaccepted, self.at.saturating_sub(CLOCK_MARGIN_MICROS));
     }
 
     /// `failures` has the newest first. Those that do not fit are known up to `limit`.
@@ -135,7 +157,7 @@ impl Host {
     /// The refutations of these topics. A node of version 0.1.0 knows of none.
     pub(crate) async fn refuted(&self, topics: Vec<Topic>) -> Result<Refuted, EvalError> {
         let found = self.call_if_known(calls::refutations(topics, self.accepted())).await?;
-        Ok(Refuted(found.unwrap_or_default()))
+        Ok(Refuted::from(found.unwrap_or_default()))
     }
 
     /// Whether this caller would have used these parts too.
@@ -182,7 +204,7 @@ impl Host {
 impl Refuted {
     /// Whether it has no refutation. It may have failures.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.disagreements.is_empty()
+        self.all.disagreements.is_empty()
     }
 
     /// Whether this part was refuted since it ran.
@@ -194,15 +216,15 @@ impl Refuted {
 
     /// When a command was found to be flaky, with any inputs.
     pub(crate) fn flaky_times(&self, topic: Topic) -> impl Iterator<Item = u64> {
-        let all = self.0.disagreements.iter().filter(move |it| it.subject.topic() == topic);
+        let all = self.all.disagreements.iter().filter(move |it| it.subject.topic() == topic);
         all.filter(|it| matches!(it.finding, Finding::Flaky | Finding::Reported)).map(|it| it.at)
     }
 
     /// The failures of a run's command that it did not know of, newest first.
     pub(crate) fn unknown_to(&self, run: &Start, host: &Host) -> impl Iterator<Item = &FailedRun> {
         let topics = run.topics(host);
-        let failures = self.0.failures.iter();
-        failures.filter(move |it| topics.contains(&it.subject.topic()) && !run.knew(it))
+        let failures = self.all.failures.iter();
+        failures.filter(move |it| topics.contains(&it.subject.topic()) && self.is_news(it, run))
     }
 
     /// What says that a command has passed or was forgotten, unknown to a run that has failed.
@@ -213,42 +235,48 @@ impl Refuted {
     ) -> impl Iterator<Item = Subject> {
         let of_failures = [run.topic, run.topic_in(host)];
         let topics: Vec<_> = run.all_topics(host).filter(|it| !of_failures.contains(it)).collect();
-        let news = self.0.failures.iter().filter(|it| !run.knew(it));
+        let news = self.all.failures.iter().filter(|it| !run.knew(it));
         news.map(|it| it.subject).filter(move |it| topics.contains(&it.topic()))
     }
 
     /// Whether a failure may have come after the last statement of a pass. Others may accept both
     /// that failure and this caller.
     pub(crate) fn has_failure_since(&self, topic: Topic, pass: Subject) -> bool {
-        let passed_at = self.0.failures.iter().find(|it| it.subject == pass).map_or(0, |it| it.at);
-        let passed = Start::new(topic, passed_at);
-        let mut all = self.0.failures.iter().chain(&self.0.unaccepted);
-        all.any(|it| it.subject.topic() == topic && passed.may_precede(it.at))
+        let passed_at =
+            self.all.failures.iter().find(|it| it.subject == pass).map_or(0, |it| it.at);
+        let mut all = self.all.failures.iter().chain(&self.all.unaccepted);
+        all.any(|it| {
+            it.subject.topic() == topic && passed_at < it.at.saturating_add(PASS_MARGIN_MICROS)
+        })
     }
 
     /// Whether it has a failure of any command that a run did not know of.
     pub(crate) fn has_news_for(&self, run: &Start) -> bool {
-        self.0.failures.iter().any(|it| !run.knew(it))
+        self.all.failures.iter().any(|it| self.is_news(it, run))
+    }
+
+    fn is_news(&self, failure: &FailedRun, run: &Start) -> bool {
+        !run.knew(failure) || self.flaky.contains(&failure.subject)
     }
 
     /// Whether the node may have dropped what has refuted this run.
     pub(crate) fn may_have_dropped(&self, run: &Start) -> bool {
-        self.0.horizon.is_some_and(|horizon| run.may_precede(horizon))
+        self.all.horizon.is_some_and(|horizon| run.may_precede(horizon))
     }
 
     /// Keeps the refutations of these subjects.
     pub(crate) fn among(mut self, subjects: &[Subject]) -> Self {
-        self.0.disagreements.retain(|it| subjects.contains(&it.subject));
+        self.all.disagreements.retain(|it| subjects.contains(&it.subject));
         self
     }
 
     /// Those that keep a new run from being cached.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Disagreement> {
-        self.0.disagreements.iter().filter(|it| it.is_open)
+        self.all.disagreements.iter().filter(|it| it.is_open)
     }
 
     pub(crate) fn times_of(&self, subject: Subject) -> impl Iterator<Item = u64> {
-        self.0.disagreements.iter().filter(move |it| it.subject == subject).map(|it| it.at)
+        self.all.disagreements.iter().filter(move |it| it.subject == subject).map(|it| it.at)
     }
 
     /// What stands for a state in keys. While a refutation is open, nothing may be used or
@@ -260,7 +288,7 @@ impl Refuted {
         };
         // One run may have refuted several states, of which not all apply to each caller.
         let runs: BTreeSet<_> =
-            self.0.disagreements.iter().filter(applies).map(|it| (it.at, it.by)).collect();
+            self.all.disagreements.iter().filter(applies).map(|it| (it.at, it.by)).collect();
         runs.into_iter().fold(state, |key, (at, by)| {
             Digest::of(&[key.as_bytes(), by.as_bytes(), &at.to_le_bytes()[..]].concat())
         })
@@ -285,7 +313,10 @@ mod tests {
         let failure = |signer, at| FailedRun { subject, list: ListHash::default(), signer, at };
         let failures: Vec<_> = (1..100).rev().map(|n| failure(n, n)).collect();
         let mut start = Start::new(subject.topic(), 1000);
-        start.learn(&Refuted(Statements { failures: failures.clone(), ..Statements::default() }));
+        start.learn(&Refuted::from(Statements {
+            failures: failures.clone(),
+            ..Statements::default()
+        }));
         assert_eq!(start.known.len(), MAX_SIGNERS);
         assert!(failures.iter().all(|it| start.knew(it)));
         assert!(
@@ -295,7 +326,7 @@ mod tests {
 
     #[test]
     fn dropping_a_refutation_revives_no_answer() {
-        let refuted = Refuted(Statements { horizon: Some(5), ..Statements::default() });
+        let refuted = Refuted::from(Statements { horizon: Some(5), ..Statements::default() });
         let is_void = |at| refuted.may_have_dropped(&Start::new(Topic::default(), at));
         assert!(is_void(4) && is_void(6) && !is_void(5 + CLOCK_MARGIN_MICROS));
     }

@@ -379,10 +379,7 @@ impl<'a> Cache<'a> {
         };
         self.added = of_verdict.into_iter().chain([(state, list)]).collect();
         let own: Vec<_> = self.added.iter().map(|(state, _)| *state).collect();
-        let mut admitted = self.admit(&own, doubt.is_some(), &reply).await;
-        if admitted.is_ok() && !has_failed && Box::pin(self.is_flaky_elsewhere(&inputs)).await? {
-            admitted = Err(Unrecordable::Flaky);
-        }
+        let admitted = self.admit(&own, doubt.is_some(), &reply, &inputs).await;
         if is_part {
             self.part = Some(self.as_part(state, &reply, None)?);
         }

@@ -93,15 +93,15 @@ pub(super) async fn announce(
     if let Some(key) = question.part.as_ref().and_then(|part| part.key_in_own_project) {
         sign(host, question, &Start::new(nested::topic(key), start.at), &Inputs::default()).await?;
     }
-    signed
+    signed.map(drop)
 }
 
-async fn sign(
+pub(super) async fn sign(
     host: &Host,
     question: &Question,
     start: &Start,
     inputs: &Inputs,
-) -> Result<(), EvalError> {
+) -> Result<Subject, EvalError> {
     let (list, stored) = store_list(host, inputs).await;
     let state = Environment::of(question).state(list, inputs.keys(), &question.dirs);
     // A statement needs no space on the disk, so it is made even without its list.
@@ -118,7 +118,7 @@ async fn sign(
         };
         host.ask_bucket(BucketCall::Offer(offer)).await?;
     }
-    stored
+    stored.map(|()| subject)
 }
 
 /// The id of the bucket's index with the lists of a command's latest failures.
@@ -232,11 +232,16 @@ impl<'a> Comparison<'a> {
         // A node with a label signs each one twice.
         failures.dedup();
         // One request, however many have failed. The bucket is not asked for single lists.
-        let shared = failures.iter().filter(|it| it.subject.topic() == pass.topic);
-        let lists = shared.map(|it| Ok(list_request(it.list)?.id()?));
-        let lists = lists.collect::<Result<Vec<_>, EvalError>>()?;
-        let fetch = BucketCall::Fetch(bucket_index(pass.topic), lists);
-        let has_bucket = self.host.ask_bucket(fetch).await? != BucketResponse::NoBucket;
+        let mut has_bucket = false;
+        for topic in [pass.topic, pass.topic.of_forgetting()] {
+            let shared = failures.iter().filter(|it| it.subject.topic() == topic);
+            let lists = shared.map(|it| Ok(list_request(it.list)?.id()?));
+            let lists = lists.collect::<Result<Vec<_>, EvalError>>()?;
+            if !lists.is_empty() {
+                let fetch = BucketCall::Fetch(bucket_index(topic), lists);
+                has_bucket = self.host.ask_bucket(fetch).await? != BucketResponse::NoBucket;
+            }
+        }
         let mut doubt = None;
         for failure in failures {
             let is_shared = failure.subject.topic().of_forgetting() == pass.topic.of_forgetting();

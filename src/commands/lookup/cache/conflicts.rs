@@ -180,14 +180,10 @@ impl Cache<'_> {
         if starts().any(|it| refuted.may_have_dropped(it)) {
             return Ok(Some(Unreplayable::BeyondHorizon));
         }
-        // A pass with the same key has compared itself with this failure. A tool cannot tell which
-        // those are, and its command must agree with it.
+        // A pass with the same key has compared itself with this failure.
         let own = self.subject_of_passes()?;
-        let is_other_pass = |it: Subject| {
-            self.question.embedding.is_some() || it != own && it.topic() == own.topic()
-        };
         let mut failed = parts.iter().filter(|it| !it.has_passed && !it.is_compiler);
-        if !has_passed && refuted.against_failure(start, self.host).any(is_other_pass)
+        if !has_passed && refuted.against_failure(start, self.host).any(|it| it != own)
             || failed.any(|it| refuted.against_failure(&it.start, self.host).next().is_some())
         {
             return Ok(Some(Unreplayable::PassedSince));
@@ -253,6 +249,7 @@ impl Cache<'_> {
         own: &[State],
         is_in_doubt: bool,
         reply: &Reply,
+        inputs: &Inputs,
     ) -> Result<(), Unrecordable> {
         // What a build with files of unknown origin does says nothing about a clean one.
         let is_comparable =
@@ -260,7 +257,9 @@ impl Cache<'_> {
         let states: Vec<_> = self.states.iter().filter(is_comparable).chain(own).copied().collect();
         self.reload(&states).await?;
         let earlier = self.compare(&states, reply).await?;
-        if self.refute_if_due(&states, own, &earlier, reply).await? {
+        if self.refute_if_due(&states, own, &earlier, reply, Some(inputs)).await?
+            || reply.status.is_ok() && Box::pin(self.is_flaky_elsewhere(inputs)).await?
+        {
             return Err(Unrecordable::Flaky);
         }
         if !reply.status.is_ok() || states.iter().any(|it| it.is_of_failure) {
@@ -293,7 +292,7 @@ impl Cache<'_> {
         self.reload(&states).await?;
         if reason.leaves_status_valid() && (inputs.is_some() || !self.may_have_read_an_edit()) {
             let earlier = self.compare(&states, &reply).await?;
-            if self.refute_if_due(&states, &[], &earlier, &reply).await? {
+            if self.refute_if_due(&states, &[], &earlier, &reply, inputs).await? {
                 return Ok(true);
             }
         }
@@ -436,6 +435,7 @@ impl Cache<'_> {
         own: &[State],
         earlier: &Earlier,
         reply: &Reply,
+        read: Option<&Inputs>,
     ) -> Result<bool, EvalError> {
         let Some(&Contradicted { state: first, producer, .. }) = earlier.contradicted.first()
         else {
@@ -458,8 +458,12 @@ impl Cache<'_> {
             subjects.push((Subject::in_state(topic, state.digest), finding));
             subjects.push((Subject::of_answer(*id), Finding::Outdated));
         }
-        if !self.question.is_compiler() {
-            subjects.push((self.subject_for_other_keys()?, Finding::Flaky));
+        if !self.question.is_compiler()
+            && earlier.contradicted.iter().any(|it| it.state.scope == Scope::Shared)
+        {
+            // On a full disk, the other subjects are still signed.
+            let for_other_keys = Box::pin(self.announce_flaky(read)).await.ok();
+            subjects.extend(for_other_keys.map(|it| (it, Finding::Flaky)));
         }
         let mut findings = Findings { subjects, other: me, program: String::new() };
         if is_shared {

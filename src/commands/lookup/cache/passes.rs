@@ -7,13 +7,13 @@
 //! when it began. Inputs are not compared, since a cached failure saves little.
 
 use super::Cache;
-use crate::commands::key::input::Inputs;
-use crate::commands::lookup::failures::{Comparison, Environment};
+use crate::commands::key::input::{Inputs, Kind};
+use crate::commands::lookup::failures::{self, Comparison, Environment};
 use crate::commands::reasons::unreplayable::Unreplayable;
+use crate::commands::record::answer::input_of_failures;
 use crate::error::EvalError;
 use crate::id::Digest;
-use crate::memo::refuted::Start;
-use crate::message::{ListHash, Subject, Topic};
+use crate::message::{ListHash, Subject};
 use crate::node::control::calls;
 
 impl Cache<'_> {
@@ -31,33 +31,34 @@ impl Cache<'_> {
 
     /// What the passes with this key sign.
     pub(super) fn subject_of_passes(&self) -> Result<Subject, EvalError> {
-        self.key_within(self.start.topic_in(self.host).of_passes())
-    }
-
-    /// What tells the command's other keys that it is flaky with some inputs.
-    pub(super) fn subject_for_other_keys(&self) -> Result<Subject, EvalError> {
-        self.key_within(self.start.topic_in(self.host).within("\0flaky"))
-    }
-
-    /// Whether it is flaky under another key, and has failed with the inputs of this pass.
-    pub(super) async fn is_flaky_elsewhere(&self, inputs: &Inputs) -> Result<bool, EvalError> {
-        let unaware = Start::new(self.start.topic, 0);
-        if self.refuted.unknown_to(&unaware, self.host).next().is_none() {
-            return Ok(false);
+        if self.question.embedding.is_some() {
+            return Ok(self.start.passes_in_tools(self.host));
         }
-        let own = self.subject_for_other_keys()?;
-        if self.host.refuted(vec![own.topic()]).await?.open().all(|it| it.subject == own) {
-            return Ok(false);
+        let key = Digest::of(self.topic()?.bounds()[0].as_bytes());
+        Ok(Subject::in_state(self.start.topic_in(self.host).of_passes(), key))
+    }
+
+    /// Signs a failure with all that a flaky command is known to read, and returns its subject.
+    /// While that is flaky too, no pass under any key is newer than this failure.
+    pub(super) async fn announce_flaky(&self, read: Option<&Inputs>) -> Result<Subject, EvalError> {
+        let all = self.fingerprints.iter().chain(read.into_iter().flatten());
+        let portable = all.filter(|(input, _)| input.kind != Kind::Stamp);
+        let mut inputs: Inputs = portable.map(|(input, it)| (input.clone(), *it)).collect();
+        inputs.remove(&input_of_failures());
+        failures::sign(self.host, self.question, &self.start, &inputs).await
+    }
+
+    /// Whether such a failure has the inputs of this pass.
+    pub(super) async fn is_flaky_elsewhere(&self, inputs: &Inputs) -> Result<bool, EvalError> {
+        let latest = self.start.knowing_all();
+        if self.refuted.unknown_to(&latest, self.host).next().is_none() {
+            return Ok(failures::of_nested(self.host, inputs.keys()).await?.has_news_for(&latest));
         }
         let list: Vec<_> = inputs.keys().cloned().collect();
         let found = inputs.clone().into_iter().collect();
         let mut comparison = Comparison::new(self.host, &self.question.dirs, &self.refuted);
         let environment = Environment::of(self.question);
-        let objection = comparison.objection(&unaware, &list, &found, environment).await?;
-        Ok(objection == Some(Unreplayable::Failed))
-    }
-
-    fn key_within(&self, topic: Topic) -> Result<Subject, EvalError> {
-        Ok(Subject::in_state(topic, Digest::of(self.topic()?.bounds()[0].as_bytes())))
+        let objection = comparison.objection(&latest, &list, &found, environment).await?;
+        Ok(objection.is_some_and(|it| it != Unreplayable::MayHaveFailed))
     }
 }

@@ -107,6 +107,9 @@ impl Node {
         if self.inner.network.is_none() {
             return;
         }
+        if let Err(error) = self.cassette().save_retractions() {
+            tracing::debug!(%error, "no room is reserved for retractions");
+        }
         let saved = self.inner.data_dir.as_deref().map(machines::load).unwrap_or_default();
         lock(&self.inner.machines.known).extend(saved.into_iter().map(|it| (it.node, it)));
         let node = self.clone();

@@ -81,6 +81,9 @@ fn a_flaky_command_is_not_cached_as_a_part_until_its_inputs_change() {
     machine.behaves("cat source; exit 1").test(&["--fresh"]);
     assert!(!machine.behaves("cat source").run(&SUITE).is_cached());
     assert!(machine.edit("2").run(&SUITE).is_cached());
+    assert!(!machine.edit("1").run(&["sh", "-c", &nested("--timeout 1m")]).is_cached());
+    machine.test(&["--forget"]);
+    assert!(machine.run(&SUITE).is_cached());
 }
 
 #[test]
