@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn what_the_file_has_refused_outlasts_a_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let storage = Arc::new(FileStorage::new(dir.path()));
+        let storage = Arc::new(FileStorage::open(dir.path()).unwrap());
         let store = RetractionStore::load(storage.clone()).unwrap();
         store.reserve().unwrap();
         let answer = (ContentId::of(b"a"), Digest::of(b"a"));

@@ -226,7 +226,9 @@ async fn is_void(
     let inputs: Vec<_> = read.keys().cloned().collect();
     Ok(refuted.may_have_dropped(&start)
         || (!reply.status.is_ok()
-            && refuted.against_failure(&start, host).any(|it| it != start.passes_in_tools(host)))
+            && refuted
+                .against_failure(&start, host)
+                .any(|it| it.subject != start.passes_in_tools(host)))
         || (reply.status.is_ok()
             && comparison
                 .objection(&start, &inputs, read, Environment::OfProcess)

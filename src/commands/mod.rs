@@ -287,14 +287,12 @@ async fn commit(
             if let Some(read) = failed_on {
                 cache.announce_unrecorded_failure(read, &reason).await;
             }
+            let is_flaky =
+                cache.note_unrecorded(shell_status(status).into(), &reason, None).await?;
             if status.success() {
-                cache.announce_pass().await?;
+                cache.announce_pass(None).await?;
             }
-            let status = shell_status(status).into();
-            if cache.note_unrecorded(status, &reason, None).await? {
-                return Err(Unrecordable::Flaky);
-            }
-            return Err(reason);
+            return Err(if is_flaky { Unrecordable::Flaky } else { reason });
         }
     };
     history.add_clues(cache.question, &answer.inputs);

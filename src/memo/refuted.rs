@@ -232,11 +232,17 @@ impl Refuted {
         &self,
         run: &Start,
         host: &Host,
-    ) -> impl Iterator<Item = Subject> {
+    ) -> impl Iterator<Item = &FailedRun> {
         let of_failures = [run.topic, run.topic_in(host)];
         let topics: Vec<_> = run.all_topics(host).filter(|it| !of_failures.contains(it)).collect();
         let news = self.all.failures.iter().filter(|it| !run.knew(it));
-        news.map(|it| it.subject).filter(move |it| topics.contains(&it.topic()))
+        news.filter(move |it| topics.contains(&it.subject.topic()))
+    }
+
+    pub(crate) fn of_last_failures(&self, topic: Topic, count: usize) -> Self {
+        let failures = self.all.failures.iter().filter(|it| it.subject.topic() == topic);
+        Statements { failures: failures.take(count).copied().collect(), ..Statements::default() }
+            .into()
     }
 
     /// Whether a failure may have come after the last statement of a pass. Others may accept both

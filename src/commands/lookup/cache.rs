@@ -327,10 +327,12 @@ impl<'a> Cache<'a> {
 
     /// Records the answer of a run, unless `conflicts` objects.
     pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
-        if answer.reply.status.is_ok() {
-            self.announce_pass().await?;
-        }
+        let is_signed = answer.reply.status.is_ok() && !self.question.is_compiler();
+        let inputs = is_signed.then(|| answer.inputs.clone());
         let committed = self.record(answer).await;
+        if is_signed {
+            Box::pin(self.announce_pass(inputs.as_ref().filter(|_| committed.is_ok()))).await?;
+        }
         // A first failure is not cached, but leaves a marker.
         for (state, list) in std::mem::take(&mut self.added) {
             self.offer_to_bucket(state, list, true).await;

@@ -10,7 +10,7 @@
 mod overlap;
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use self::overlap::{Overlap, PassInputs, exists};
 use super::nested;
@@ -102,7 +102,9 @@ pub(super) async fn sign(
     start: &Start,
     inputs: &Inputs,
 ) -> Result<Subject, EvalError> {
-    let (list, stored) = store_list(host, inputs).await;
+    let mut inputs = inputs.clone();
+    inputs.retain(|input, found| !may_be_output(input, *found, &question.dirs, start.at));
+    let (list, stored) = store_list(host, &inputs).await;
     let state = Environment::of(question).state(list, inputs.keys(), &question.dirs);
     // A statement needs no space on the disk, so it is made even without its list.
     let subject =
@@ -119,6 +121,18 @@ pub(super) async fn sign(
         host.ask_bucket(BucketCall::Offer(offer)).await?;
     }
     stored.map(|()| subject)
+}
+
+/// Whether an input may only show that the command has run here before, as after `mkdir -p out`.
+/// A failure in a clean checkout must end the passes of built ones, and the reverse.
+fn may_be_output(input: &Input, found: Digest, dirs: &BaseDirs, began_at: u64) -> bool {
+    if input.is_outside() || !matches!(input.kind, Kind::State | Kind::Existence | Kind::Type) {
+        return false;
+    }
+    let Ok(present) = dirs.path(&input.name).symlink_metadata() else { return false };
+    let began = SystemTime::UNIX_EPOCH + Duration::from_micros(began_at);
+    let is_written = present.modified().is_ok_and(|it| it >= began);
+    present.is_dir() || !exists(found.fingerprint()) || is_written && input.kind != Kind::State
 }
 
 /// The id of the bucket's index with the lists of a command's latest failures.

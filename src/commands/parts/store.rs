@@ -189,7 +189,7 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
             done.differing_files = cache.differing_files;
         }
         Ending::Passed(mut read) => {
-            cache.announce_pass().await?;
+            cache.announce_pass(None).await?;
             cache.replace_earlier(None).await?;
             failures::remove_secrets(&mut read, cache.question);
             let (list, stored) = failures::store_list(cache.host, &read).await;

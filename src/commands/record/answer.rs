@@ -301,8 +301,8 @@ impl Manifest {
         }
     }
 
-    /// The files that two runs have both written, with different contents.
-    pub(crate) fn differing_files(one: &Reply, other: &Reply) -> Vec<PathBuf> {
+    /// The files of one run that another, which has just ended, lacks or has with other contents.
+    pub(crate) fn differing_files(one: &Reply, other: &Reply, dirs: &BaseDirs) -> Vec<PathBuf> {
         let Some(((one, one_data), (other, other_data))) =
             Self::with_data(one).zip(Self::with_data(other))
         else {
@@ -310,7 +310,10 @@ impl Manifest {
         };
         let others: HashMap<_, _> = other.changes.iter().map(|it| (&it.name, it)).collect();
         let differs = |change: &&Change| {
-            let Some(other) = others.get(&change.name) else { return false };
+            let Some(other) = others.get(&change.name) else {
+                // A build skips what is up to date.
+                return matches!(change.entry, Entry::File(_)) && !dirs.path(&change.name).exists();
+            };
             match (&change.entry, &other.entry) {
                 // Their fingerprints cover the paths of their checkouts.
                 (Entry::File(one), Entry::File(other)) if one.is_portable && other.is_portable => {

@@ -22,7 +22,7 @@ use crate::memo::entry::{self, Key};
 use crate::memo::refuted::{self, Start, UsedPart};
 use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
-use crate::node::refutations::{Findings, OPEN_FOR};
+use crate::node::refutations::Findings;
 use crate::node::trust::{PartAnswer, Producer};
 use crate::record::{Evaluated, Record, Trace};
 use crate::reply::{Reply, Status};
@@ -183,7 +183,7 @@ impl Cache<'_> {
         // A pass with the same key has compared itself with this failure.
         let own = self.subject_of_passes()?;
         let mut failed = parts.iter().filter(|it| !it.has_passed && !it.is_compiler);
-        if !has_passed && refuted.against_failure(start, self.host).any(|it| it != own)
+        if !has_passed && refuted.against_failure(start, self.host).any(|it| it.subject != own)
             || failed.any(|it| refuted.against_failure(&it.start, self.host).next().is_some())
         {
             return Ok(Some(Unreplayable::PassedSince));
@@ -362,7 +362,7 @@ impl Cache<'_> {
                 earlier.contradicted.extend(self.compare_answer(state, &verdicts, reply).await?);
             }
             let marker = self.entry(FAILED_ONCE, state)?;
-            match marker.get_unless_older(OPEN_FOR, false).await? {
+            match marker.get_unless_older(self.max_age_of_markers()?, false).await? {
                 Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
                 Some(_) => {
                     let producer = self.host.producer_of(marker.id).await?;
@@ -392,7 +392,11 @@ impl Cache<'_> {
             _ => match self.downloads.answer_to_compare(&entry).await? {
                 Some(answer) if answer.status != reply.status => (id, Manifest::parts_of(&answer)),
                 Some(answer) => {
-                    self.differing_files.extend(Manifest::differing_files(&answer, reply));
+                    self.differing_files.extend(Manifest::differing_files(
+                        &answer,
+                        reply,
+                        &self.question.dirs,
+                    ));
                     return Ok(None);
                 }
                 None => {

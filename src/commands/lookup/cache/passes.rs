@@ -6,6 +6,8 @@
 //! Invariant: what was made from such a failure is used only if each of these statements was known
 //! when it began. Inputs are not compared, since a cached failure saves little.
 
+use std::time::Duration;
+
 use super::Cache;
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
@@ -13,20 +15,49 @@ use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::input_of_failures;
 use crate::error::EvalError;
 use crate::id::Digest;
+use crate::memo::refuted::{Refuted, Start};
 use crate::message::{ListHash, Subject};
 use crate::node::control::calls;
+use crate::node::refutations::OPEN_FOR;
+
+/// With how many of the latest failures a pass compares its inputs.
+const MAX_COMPARED: usize = 4;
 
 impl Cache<'_> {
-    pub(crate) async fn announce_pass(&self) -> Result<(), EvalError> {
+    /// `recorded` has the inputs of a pass that was compared with the entries of its key.
+    pub(crate) async fn announce_pass(&self, recorded: Option<&Inputs>) -> Result<(), EvalError> {
         if self.question.is_compiler() {
             return Ok(());
         }
-        let subject = self.subject_of_passes()?;
+        let topic = self.start.topic_in(self.host);
         let refuted = self.host.refuted(self.start.all_topics(self.host).collect()).await?;
-        if refuted.has_failure_since(self.start.topic_in(self.host), subject) {
+        // The holder of a failure with its inputs may be away.
+        let is_compared = match recorded {
+            Some(inputs) => {
+                let recent = refuted.of_last_failures(topic, MAX_COMPARED);
+                self.objection_to(inputs, &recent, &Start::new(self.start.topic, u64::MAX)).await?
+                    != Some(Unreplayable::Failed)
+            }
+            None => false,
+        };
+        let subject = if is_compared {
+            self.subject_of_passes()?
+        } else {
+            Subject::in_state(topic.of_passes(), Digest::of(b"any key"))
+        };
+        if refuted.has_failure_since(topic, subject) {
             self.host.call_if_known(calls::fail(subject, ListHash::default())).await?;
         }
         Ok(())
+    }
+
+    /// How old the marker of a failure may be. Such a pass, or a forget, has ended earlier ones.
+    pub(super) fn max_age_of_markers(&self) -> Result<Duration, EvalError> {
+        let own = self.subject_of_passes()?;
+        let unaware = Start::new(self.start.topic, 0);
+        let ends = self.refuted.against_failure(&unaware, self.host).filter(|it| it.subject != own);
+        let ages = ends.filter_map(|it| self.host.now().checked_sub(it.at));
+        Ok(ages.map(Duration::from_micros).fold(OPEN_FOR, Duration::min))
     }
 
     /// What the passes with this key sign.
@@ -50,15 +81,22 @@ impl Cache<'_> {
 
     /// Whether such a failure has the inputs of this pass.
     pub(super) async fn is_flaky_elsewhere(&self, inputs: &Inputs) -> Result<bool, EvalError> {
-        let latest = self.start.knowing_all();
-        if self.refuted.unknown_to(&latest, self.host).next().is_none() {
-            return Ok(failures::of_nested(self.host, inputs.keys()).await?.has_news_for(&latest));
+        if self.question.is_compiler() {
+            return Ok(false);
         }
+        let objection = self.objection_to(inputs, &self.refuted, &self.start.knowing_all()).await?;
+        Ok(objection.is_some_and(|it| it != Unreplayable::MayHaveFailed))
+    }
+
+    async fn objection_to(
+        &self,
+        inputs: &Inputs,
+        refuted: &Refuted,
+        start: &Start,
+    ) -> Result<Option<Unreplayable>, EvalError> {
         let list: Vec<_> = inputs.keys().cloned().collect();
         let found = inputs.clone().into_iter().collect();
-        let mut comparison = Comparison::new(self.host, &self.question.dirs, &self.refuted);
-        let environment = Environment::of(self.question);
-        let objection = comparison.objection(&latest, &list, &found, environment).await?;
-        Ok(objection.is_some_and(|it| it != Unreplayable::MayHaveFailed))
+        let mut comparison = Comparison::new(self.host, &self.question.dirs, refuted);
+        Box::pin(comparison.objection(start, &list, &found, Environment::of(self.question))).await
     }
 }
