@@ -88,6 +88,8 @@ struct Source {
     completed_chunks: u64,
     /// Whether it was the first to send some leaf.
     has_contributed: bool,
+    /// Whether its requests were repeated before it had sent anything.
+    is_backlogged: bool,
 }
 
 /// The next chunk to ask for.
@@ -186,6 +188,7 @@ impl ChunkScheduler {
             time_per_chunk: round_trip,
             completed_chunks: 0,
             has_contributed: false,
+            is_backlogged: false,
         };
         self.sources.entry(node).or_insert_with(source);
     }
@@ -260,6 +263,11 @@ impl ChunkScheduler {
     /// Whether a source can take another request. Its window is the number of chunks that it sends
     /// in a round trip, plus one. A larger window would only delay other messages.
     fn has_free_window(&self, peer: NodeId) -> bool {
+        // It may still be sending an abandoned download. Whole windows would queue up behind that
+        // faster than a slow link drains them.
+        if self.sources.get(&peer).is_some_and(|it| it.is_backlogged && !it.has_contributed) {
+            return self.requests_to(peer).next().is_none();
+        }
         // Until its speed has been measured, a source gets the largest window.
         let window = self.sources.get(&peer).filter(|source| source.completed_chunks > 0).map_or(
             CHUNKS_IN_FLIGHT,
@@ -459,6 +467,9 @@ impl ChunkScheduler {
     pub(super) fn requeue_if_all_stalled(&mut self, now: Time) -> Vec<AskId> {
         if self.silent_sources(SOURCE_STALL_TIMEOUT, now).len() < self.sources.len() {
             return Vec::new();
+        }
+        for source in self.sources.values_mut() {
+            source.is_backlogged = !source.has_contributed;
         }
         let removed = std::mem::take(&mut self.requests);
         for request in removed.values() {

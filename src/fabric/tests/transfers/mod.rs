@@ -396,3 +396,18 @@ fn an_observation_is_not_downloaded_in_the_background_if_a_local_one_has_replace
         assert_eq!(script.sent(&holder).iter().any(wants_chunk), is_downloaded);
     }
 }
+
+#[test]
+fn a_holder_that_has_sent_nothing_is_asked_again_for_one_chunk_only() {
+    let (script, [holder]) = holders([4]);
+    let mut fetch = Fetch::start(script, &holder, chunks(3));
+    assert_eq!(fetch.wanted(&holder).len(), 3);
+    fetch.script.pass(SOURCE_STALL_TIMEOUT - ms(1));
+    fetch.script.answer_heartbeats(&holder);
+    fetch.script.pass(SOURCE_STALL_TIMEOUT / 4 + ms(1));
+    let again = fetch.wanted(&holder);
+    assert_eq!(again.len(), 1);
+    fetch.bring(&holder, again[0]);
+    assert_eq!(fetch.bring_all(&holder), 2);
+    fetch.assert_delivered();
+}
