@@ -23,6 +23,9 @@ use crate::record::Record;
 use crate::reply::Facts;
 use crate::request::{Accept, Label};
 
+/// A reading of the clock may be so old when it is used.
+const SET_BACK_MICROS: u64 = 10_000_000;
+
 impl Cassette {
     /// Replaces the members in [`Self::trust`]. `now` is in microseconds since 1970.
     pub(crate) fn set_members(&self, members: Arc<Members>, now: u64) {
@@ -31,6 +34,24 @@ impl Cassette {
             self.inner.labelled_at.store(now, Ordering::SeqCst);
         }
         self.set_trust(trust.with_members(members, now));
+    }
+
+    /// When the node got its label, in microseconds since 1970. 0 if that is not known.
+    pub(crate) fn labelled_at(&self) -> u64 {
+        self.inner.labelled_at.load(Ordering::SeqCst)
+    }
+
+    /// Takes that time from before a restart, which a run may have outlasted.
+    #[cfg(feature = "net")]
+    pub(crate) fn restore_labelled_at(&self, saved: u64) {
+        self.inner.labelled_at.fetch_max(saved, Ordering::SeqCst);
+    }
+
+    /// After the clock was set back, no run would have the label until it has caught up.
+    pub(crate) fn follow_clock(&self, now: u64) {
+        if self.labelled_at() > now.saturating_add(SET_BACK_MICROS) {
+            self.inner.labelled_at.fetch_min(now, Ordering::SeqCst);
+        }
     }
 
     /// Other nodes sign with this node's key too, so its records count only while its label does.

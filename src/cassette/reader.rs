@@ -48,7 +48,7 @@ pub(super) struct Inner {
     pub(super) health: Health,
     /// Whose answers are trusted. `None` if all are.
     trust: RwLock<Option<Trust>>,
-    /// When the node got its label, or 0 if it had that at its start.
+    /// See [`Cassette::labelled_at`].
     pub(super) labelled_at: AtomicU64,
     /// See [`Cassette::note_shared_key`].
     pub(super) has_shared_key: AtomicBool,

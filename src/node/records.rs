@@ -76,6 +76,7 @@ impl Node {
                     evaluated.reply.payloads().map(|payload| to_ledger_blob(cassette, payload));
                 let payloads = payloads.collect::<Result<Vec<_>, _>>()?;
                 evaluated.reply.facts.end_at(now);
+                cassette.follow_clock(now);
                 evaluated.reply.facts.host = cassette.labelled_host(&evaluated.reply.facts, now);
                 // If the latest answer wins, this one must be later than all others, whatever the
                 // clock says.

@@ -1,6 +1,7 @@
 //! The control calls about refutations and labels, and how a node answers them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,9 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{ListHash, Refutation, Subject, Topic};
 use crate::record::Record;
 use crate::request::{Accept, Label, Tenure};
+
+/// Has the time at which the node got its label.
+const LABELLED_AT_FILE: &str = "labelled-at";
 
 /// Without an `Accept`, the node's own holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -258,6 +262,31 @@ impl Node {
         let signed = members.sign_label(&self.inner.identity, grant.unwrap(), label);
         let input = crate::fabric::ExtendedInput::LabelsChecked(self.id(), Ok(vec![signed]));
         self.tell_fabric(input).await.unwrap();
+    }
+
+    /// Blocks. No run outlasts a loss of power, so the file is not synced.
+    pub(super) fn save_labelled_at(&self) {
+        let at = self.cassette().labelled_at();
+        let Some(dir) = self.inner.data_dir.as_deref().filter(|_| at > 0) else { return };
+        let mut options = std::fs::OpenOptions::new();
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let file =
+            options.write(true).create(true).truncate(false).open(dir.join(LABELLED_AT_FILE));
+        if let Err(error) = file.and_then(|mut it| it.write_all(&at.to_le_bytes())) {
+            tracing::warn!(%error, "the time of this node's label is not saved");
+        }
+    }
+
+    #[cfg(feature = "net")]
+    pub(super) fn load_labelled_at(&self) {
+        if let Some(dir) = self.inner.data_dir.as_deref()
+            && let Ok(bytes) = std::fs::read(dir.join(LABELLED_AT_FILE))
+        {
+            // If it is damaged, only the runs from now on have the label.
+            let saved = bytes.try_into().map_or_else(|_| self.unix_micros(), u64::from_le_bytes);
+            self.cassette().restore_labelled_at(saved);
+        }
     }
 
     /// Blocks while the file `fleet` is written.

@@ -271,11 +271,15 @@ pub(super) async fn project_files(node: &NodeArgs) -> Option<Digest> {
         return None;
     }
     let store = Store::find(node, &current_dir().ok()?).ok()?;
-    let status = store.connect().await.ok()?.status().await.ok()?;
-    status.fleet?;
+    let host = store.connect().await.ok()?;
+    host.status().await.ok()?.fleet?;
     // The files are the same for all commands, and that of the jobs may be a placeholder.
     let question = parse_question(&["/bin/sh".into()]).ok()??;
-    Some(commands::project_files(&store.dir, &question))
+    let files = commands::project_files(&store.dir, &question);
+    // Nodes with a label split the work among themselves, and wait for no other member.
+    let labels = host.call_if_known(crate::node::control::calls::usable_labels()).await.ok()?;
+    let label = labels.and_then(|it| it.first().copied().flatten());
+    Some(label.map_or(files, |it| Digest::of(&[&files.as_bytes()[..], it.as_bytes()].concat())))
 }
 
 fn failure(error: RunError, program: &Path) -> Failure {

@@ -516,7 +516,10 @@ impl Effects for NodeEffects {
         self.node.cassette().set_members(members, self.node.unix_micros());
         self.network.on_members_changed();
         let node = self.node.clone();
-        let write_fleet_file = move || node.inner.fleet.update(|| node.cassette().trust());
+        let write_fleet_file = move || {
+            node.save_labelled_at();
+            node.inner.fleet.update(|| node.cassette().trust());
+        };
         spawn_blocking(&self.node.inner.runtime, write_fleet_file);
     }
 

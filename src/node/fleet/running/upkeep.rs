@@ -104,6 +104,7 @@ impl Node {
 
     /// Loads the list of machines, and starts the task, which ends with the node.
     pub(in crate::node) fn start_upkeep(&self) {
+        self.load_labelled_at();
         if self.inner.network.is_none() {
             return;
         }

@@ -165,3 +165,12 @@ fn a_failure_crosses_between_a_clean_and_a_built_checkout() {
         assert!(!machine.is_green(&[]));
     }
 }
+
+#[test]
+fn verify_names_a_file_that_the_run_has_not_written() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("echo > chunk").test(&[]).is_cached());
+    fs::remove_file(machine.path("project/chunk")).expect("removed");
+    let ended = machine.behaves("true").test(&["--verify", "100"]);
+    assert!(ended.told.contains("those of the cached run: chunk"), "{ended:?}");
+}
