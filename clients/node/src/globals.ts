@@ -86,7 +86,7 @@ export class Globals {
   #hidden(value: object, [name, ...rest]: Path, facts: Facts): string {
     const [key = ""] = rest;
     if (name === "console") return "";
-    if (name === "Reflect" && key.includes("Metadata")) return this.#walk.leaveOut(`Reflect.${key}`);
+    if (name === "Reflect" && /Metadata/.test(key)) return this.#walk.leaveOut(`Reflect.${key}`);
     const member = Object.getOwnPropertyDescriptor(value, key);
     // No constant of the runtime can be changed.
     if (member?.writable && member.enumerable && typeof member.value !== "function") {
@@ -100,7 +100,8 @@ export class Globals {
 
   /** What the project has put into a built-in object. A tape must replay under mocks. */
   #extension(value: unknown): string {
-    if (typeof value !== "function" || isNative(textOf(value)) || !this.#walk.isOwn(value)) return "";
+    if (typeof value !== "function" || isNative(textOf(value))) return "";
+    if (!this.#walk.isOwn(value)) return "";
     const name = "a function that was put into a built-in object";
     if (!this.#walk.isTaped) return this.#walk.describe(value, name);
     this.#walk.leaveOut(name);

@@ -149,7 +149,7 @@ export class Held {
   /** Those of an instance, with the private ones. */
   *#fields(owner: object, type: object, search: Search): Iterable<[unknown, unknown]> {
     yield* entriesOf(owner);
-    if (isCollection(owner)) for (const key of Object.keys(owner)) yield [key, memberOf(owner, key)];
+    if (isCollection(owner)) for (const it of Object.keys(owner)) yield [it, memberOf(owner, it)];
     if (!/\.#|\bextends\b/.test(factsOf(this.#inspector, type).text)) return;
     search.left -= ENTRIES_PER_QUESTION;
     yield* this.#inspector.internals(owner).fields;

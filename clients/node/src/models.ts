@@ -37,9 +37,9 @@ subscribe("undici:request:create", (message) => {
 
 // So does `node:http`, which older SDKs use. Node 20 has no channel that is early enough.
 if (process.env.OPENAI_BASE_URL?.includes("/proxy/")) {
-  for (const method of ["write", "end", "flushHeaders"]) {
-    const send = Reflect.get(ClientRequest.prototype, method) as (...args: unknown[]) => unknown;
-    Reflect.set(ClientRequest.prototype, method, function (this: ClientRequest, ...args: unknown[]) {
+  for (const key of ["write", "end", "flushHeaders"]) {
+    const send = Reflect.get(ClientRequest.prototype, key) as (...args: unknown[]) => unknown;
+    Reflect.set(ClientRequest.prototype, key, function (this: ClientRequest, ...args: unknown[]) {
       if (!this.headersSent) announce(this.path, (name, value) => this.setHeader(name, value));
       return send.apply(this, args);
     });

@@ -167,7 +167,8 @@ export async function postTo(address: Address, path: string, body: Body): Promis
 
 /** A node of version 0.1 takes them for a part of the JSON. */
 function isOfAttachments(refusal?: Refusal): boolean {
-  return refusal?.kind === "invalid" && /trailing characters|\$attached/.test(refusal.message ?? "");
+  if (refusal?.kind !== "invalid") return false;
+  return /trailing characters|\$attached/.test(refusal.message ?? "");
 }
 
 function send(address: Address, path: string, body: Body): Promise<IncomingMessage> {

@@ -13,7 +13,8 @@ import { fileURLToPath } from "node:url";
 import type { Inspector } from "./inspector.js";
 
 const IMPORT = /(?<!`)\bimport\s+([\w$\s,{}*]+?)\s*from\s*["'](?:node:)?((?:@[^/]+\/)?[\w.-]+)/g;
-const REQUIRE = /(\{[\w$\s,:]+\}|(?<![\w$])[\w$]+)\s*=\s*[\w.(]*require\(["'](?:node:)?((?:@[^/]+\/)?[\w.-]+)/g;
+const REQUIRE =
+  /(\{[\w$\s,:]+\}|(?<![\w$])[\w$]+)\s*=\s*[\w.(]*require\(["'](?:node:)?((?:@[^/]+\/)?[\w.-]+)/g;
 const VERB =
   /^(set|register|add|use|config(ure)?|extend|mixin|locale|enable|update|define)(?![a-z])/;
 const TIMER = /^set(Timeout|Interval|Immediate)/;
@@ -35,7 +36,8 @@ let known = { scripts: 0, all: [] as SetUp[] };
 export function setUpsOf(inspector: Inspector, libraries: Set<string>): string[] {
   if (libraries.size > 0 && known.scripts !== inspector.urls.size) {
     // V8 forgets a CommonJS module that has left no function.
-    const urls = [...inspector.urls.values(), ...Object.keys(createRequire(process.execPath).cache)];
+    const { cache } = createRequire(process.execPath);
+    const urls = [...inspector.urls.values(), ...Object.keys(cache)];
     const own = urls.filter((it) => !/\bnode_modules\b|\.(json|node)$/.test(it));
     known = { scripts: inspector.urls.size, all: own.flatMap(inFile) };
   }
@@ -57,7 +59,8 @@ function inFile(url: string): SetUp[] {
 function inText(source: string): SetUp[] {
   const text = source.replace(/(?:^[ \t]*\/?\*|(?<!\S)\/\/).*/gm, "");
   const libraries = new Map<string, string>();
-  for (const [, names = "", library = ""] of [...text.matchAll(IMPORT), ...text.matchAll(REQUIRE)]) {
+  const imports = [...text.matchAll(IMPORT), ...text.matchAll(REQUIRE)];
+  for (const [, names = "", library = ""] of imports) {
     for (const name of words(names)) libraries.set(name, library);
   }
   const found: SetUp[] = [];

@@ -195,7 +195,8 @@ export class Walk {
       parent && !Object.hasOwn(parent, "constructor") ? this.#object(parent, name) : "";
     const own = () => this.#properties(value, name, Reflect.ownKeys(value));
     const type = this.#ownClassOf(value);
-    return this.#later(value, () => own() + inherited() + (type ? this.#value(type, { name }) : ""));
+    const methods = () => (type ? this.#function(type, { name }) : "");
+    return this.#later(value, () => own() + inherited() + methods());
   }
 
   #ownClassOf(value: object): object | undefined {

@@ -96,6 +96,6 @@ mod tests {
             let text = format!("é {written} é");
             assert_eq!(occurrences(&text, value).first(), Some(&(3..3 + written.len())), "{text}");
         }
-        assert_eq!(occurrences("a%41 a% a\\", "a@"), []);
+        assert!(occurrences("a%41 a% a\\", "a@").is_empty());
     }
 }
