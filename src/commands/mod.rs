@@ -390,7 +390,8 @@ pub(crate) async fn forget(
     }
     // A member does not take the answers of others from the fleet, as far as it knows of them.
     let foreign = host.call_if_known(calls::retracted_here_only(all.clone())).await?;
-    if foreign.is_some_and(|ids| ids.is_empty()) {
+    let is_refused = matches!(flaky, Some(Forgotten::Refutation { is_cleared: false }));
+    if !is_refused && foreign.is_some_and(|ids| ids.is_empty()) {
         Box::pin(Cache::end_unseen_passes(&caches)).await;
     }
     // After an edit, or if one file is not cached, the command has no answer that names them.

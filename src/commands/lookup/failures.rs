@@ -88,7 +88,9 @@ pub(super) async fn announce(
     start: &Start,
     inputs: &Inputs,
 ) -> Result<(), EvalError> {
-    let signed = sign(host, question, start, inputs).await;
+    let mut inputs = inputs.clone();
+    inputs.retain(|input, found| !may_be_output(input, *found, &question.dirs, start.at));
+    let signed = sign(host, question, start, &inputs).await;
     // Its inputs have other names in that project.
     if let Some(key) = question.part.as_ref().and_then(|part| part.key_in_own_project) {
         sign(host, question, &Start::new(nested::topic(key), start.at), &Inputs::default()).await?;
@@ -102,9 +104,7 @@ pub(super) async fn sign(
     start: &Start,
     inputs: &Inputs,
 ) -> Result<Subject, EvalError> {
-    let mut inputs = inputs.clone();
-    inputs.retain(|input, found| !may_be_output(input, *found, &question.dirs, start.at));
-    let (list, stored) = store_list(host, &inputs).await;
+    let (list, stored) = store_list(host, inputs).await;
     let state = Environment::of(question).state(list, inputs.keys(), &question.dirs);
     // A statement needs no space on the disk, so it is made even without its list.
     let subject =

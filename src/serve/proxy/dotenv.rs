@@ -120,7 +120,8 @@ fn parse(line: &str) -> Option<(&str, &str)> {
     let value = match value.chars().next() {
         Some(quote @ ('"' | '\'' | '`')) => {
             let mut ends = value.match_indices(quote).skip(1).map(|(at, _)| at);
-            &value[1..ends.find(|at| !value[..*at].ends_with('\\')).unwrap_or(value.len())]
+            let first = ends.clone().next().unwrap_or(value.len());
+            &value[1..ends.find(|at| !value[..*at].ends_with('\\')).unwrap_or(first)]
         }
         Some('#') => "",
         _ => value.split(" #").next()?.split("\t#").next()?.trim(),

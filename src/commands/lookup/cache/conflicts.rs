@@ -182,7 +182,11 @@ impl Cache<'_> {
         }
         // A pass with the same key has compared itself with this failure.
         let own = self.subject_of_passes()?;
-        let mut failed = parts.iter().filter(|it| !it.has_passed && !it.is_compiler);
+        // A command that checks, mends and checks again has signed such a pass itself.
+        let is_mended = |topic| parts.iter().any(|it| it.has_passed && it.start.topic == topic);
+        let mut failed = parts
+            .iter()
+            .filter(|it| !it.has_passed && !it.is_compiler && !is_mended(it.start.topic));
         if !has_passed && refuted.against_failure(start, self.host).any(|it| it.subject != own)
             || failed.any(|it| refuted.against_failure(&it.start, self.host).next().is_some())
         {
@@ -257,10 +261,11 @@ impl Cache<'_> {
         let states: Vec<_> = self.states.iter().filter(is_comparable).chain(own).copied().collect();
         self.reload(&states).await?;
         let earlier = self.compare(&states, reply).await?;
-        if self.refute_if_due(&states, own, &earlier, reply, Some(inputs)).await?
-            || reply.status.is_ok() && Box::pin(self.is_flaky_elsewhere(inputs)).await?
-        {
+        if self.refute_if_due(&states, own, &earlier, reply, Some(inputs)).await? {
             return Err(Unrecordable::Flaky);
+        }
+        if reply.status.is_ok() && !self.question.is_compiler() {
+            Box::pin(self.check_other_keys(inputs)).await?;
         }
         if !reply.status.is_ok() || states.iter().any(|it| it.is_of_failure) {
             self.outdate_opposites(&states, reply).await?;

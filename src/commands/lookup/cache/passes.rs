@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::Cache;
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::input_of_failures;
 use crate::error::EvalError;
@@ -79,13 +80,13 @@ impl Cache<'_> {
         failures::sign(self.host, self.question, &self.start, &inputs).await
     }
 
-    /// Whether such a failure has the inputs of this pass.
-    pub(super) async fn is_flaky_elsewhere(&self, inputs: &Inputs) -> Result<bool, EvalError> {
-        if self.question.is_compiler() {
-            return Ok(false);
+    /// Fails if such a failure has the inputs of this pass, or is of a run within it.
+    pub(super) async fn check_other_keys(&self, inputs: &Inputs) -> Result<(), Unrecordable> {
+        match self.objection_to(inputs, &self.refuted, &self.start.knowing_all()).await? {
+            Some(Unreplayable::Failed) => Err(Unrecordable::Flaky),
+            Some(Unreplayable::FailedPart) => Err(Unrecordable::FlakyPart),
+            _ => Ok(()),
         }
-        let objection = self.objection_to(inputs, &self.refuted, &self.start.knowing_all()).await?;
-        Ok(objection.is_some_and(|it| it != Unreplayable::MayHaveFailed))
     }
 
     async fn objection_to(
