@@ -56,10 +56,15 @@ impl Cache<'_> {
         // A file that has come or gone may be an input of another kind now.
         let has_come_or_gone = |(input, seen): (&Input, &Digest)| {
             let is_read_as = |kind| inputs.contains_key(&Input::new(kind, input.name.clone()));
+            // The name of a listing has the entries that the run itself has made.
+            let is_same_listing = |(own, read): (&Input, &Digest)| {
+                own.kind == Kind::Listing && read == seen && own.subject() == input.subject()
+            };
             is_editable(input)
                 && !inputs.contains_key(input)
                 && [Kind::State, Kind::Existence, Kind::Type].into_iter().any(is_read_as)
                 && input.fingerprint(&self.question.dirs) != *seen
+                && !(input.kind == Kind::Listing && inputs.iter().any(is_same_listing))
         };
         inputs.iter().any(differs) || self.fingerprints.iter().any(has_come_or_gone)
     }

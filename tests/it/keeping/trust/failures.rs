@@ -227,3 +227,38 @@ fn a_failure_that_uses_an_unknown_descriptor_ends_the_pass() {
     machine.behaves("ls -l /proc/self/fd; exit 1").test(&["--verify", "100"]);
     assert!(!machine.is_green(&[]));
 }
+
+#[test]
+fn a_failure_crosses_between_a_clean_and_a_built_checkout() {
+    for fails_in_clean in [true, false] {
+        let machine = Machine::new("");
+        let clean = || fs::remove_dir(machine.path("project/out")).expect("removed");
+        machine.behaves("mkdir -p out").test(&[]);
+        machine.test(&[]);
+        if fails_in_clean {
+            clean();
+        }
+        machine.behaves("mkdir -p out; exit 1").test(&["--fresh"]);
+        assert!(!machine.is_green(&[]));
+        clean();
+        assert!(!machine.is_green(&[]));
+    }
+}
+
+#[test]
+fn verify_names_a_file_that_the_run_has_not_written() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("echo > chunk").test(&[]).is_cached());
+    fs::remove_file(machine.path("project/chunk")).expect("removed");
+    let ended = machine.behaves("true").test(&["--verify", "100"]);
+    assert!(ended.told.contains("those of the cached run: chunk"), "{ended:?}");
+}
+
+#[test]
+fn a_file_that_a_run_adds_to_a_directory_that_it_lists_is_no_edit() {
+    let machine = Machine::new("");
+    fs::create_dir(machine.path("project/logs")).expect("made");
+    assert!(machine.behaves("ls logs").test(&[]).is_cached());
+    let ended = machine.behaves("ls logs; echo > logs/crash; exit 1").test(&["--fresh"]);
+    assert!(ended.told.contains("ended differently"), "{ended:?}");
+}

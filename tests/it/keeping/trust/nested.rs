@@ -148,29 +148,3 @@ fn a_failure_in_a_generated_directory_ends_the_command_that_makes_it() {
     fs::remove_dir_all(machine.path("project/out")).expect("removed");
     assert!(!machine.has_passed(&line));
 }
-
-#[test]
-fn a_failure_crosses_between_a_clean_and_a_built_checkout() {
-    for fails_in_clean in [true, false] {
-        let machine = Machine::new("");
-        let clean = || fs::remove_dir(machine.path("project/out")).expect("removed");
-        machine.behaves("mkdir -p out").test(&[]);
-        machine.test(&[]);
-        if fails_in_clean {
-            clean();
-        }
-        machine.behaves("mkdir -p out; exit 1").test(&["--fresh"]);
-        assert!(!machine.is_green(&[]));
-        clean();
-        assert!(!machine.is_green(&[]));
-    }
-}
-
-#[test]
-fn verify_names_a_file_that_the_run_has_not_written() {
-    let machine = Machine::new("");
-    assert!(machine.behaves("echo > chunk").test(&[]).is_cached());
-    fs::remove_file(machine.path("project/chunk")).expect("removed");
-    let ended = machine.behaves("true").test(&["--verify", "100"]);
-    assert!(ended.told.contains("those of the cached run: chunk"), "{ended:?}");
-}
