@@ -383,9 +383,16 @@ pub(crate) async fn forget(
     let nested = question.as_nested();
     let mut caches = Box::new([Cache::new(host, question), Cache::new(host, &nested)]);
     for cache in caches.iter_mut() {
-        match Box::pin(cache.forget()).await? {
-            Forgotten::Answers(ids) => all.extend(ids),
-            refutation @ Forgotten::Refutation { .. } => flaky = flaky.or(Some(refutation)),
+        let mut found = vec![Box::pin(cache.forget()).await?];
+        for mut clean in cache.before_builds() {
+            found.push(Box::pin(clean.forget()).await?);
+        }
+        for forgotten in found {
+            match forgotten {
+                Forgotten::Answers(ids) => all.extend(ids),
+                Forgotten::Refutation { is_cleared: false } => flaky = Some(forgotten),
+                Forgotten::Refutation { is_cleared: true } => flaky = flaky.or(Some(forgotten)),
+            }
         }
     }
     // A member does not take the answers of others from the fleet, as far as it knows of them.

@@ -37,6 +37,8 @@ pub(crate) struct Summary {
     pub(crate) witnesses: Vec<Vec<u8>>,
     /// How long the computation took when the list was added.
     pub(crate) took: Duration,
+    /// The positions in the list of the paths that it has found missing, and has made.
+    pub(crate) made: Vec<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -123,6 +125,7 @@ impl Lists {
         &self,
         inputs: &[T],
         witnesses: Vec<Vec<u8>>,
+        made: Vec<usize>,
         took: Duration,
         has_failed: bool,
     ) -> Result<Digest, EvalError> {
@@ -137,14 +140,16 @@ impl Lists {
         let label = self.labels().await?.first().copied().flatten();
         let name = IndexName { label, of_failures: has_failed };
         let mut summaries = self.index(name, false).await?.summaries;
-        let is_same = |other: &Summary| other.list == list && other.witnesses == witnesses;
+        let is_same = |other: &Summary| {
+            other.list == list && other.witnesses == witnesses && other.made == made
+        };
         let now = crate::node::unix_micros();
         if !summaries.first().is_some_and(is_same)
             || !own.index(name, false).await?.summaries.iter().any(is_same)
         {
             summaries.retain(|other| !is_same(other));
             summaries.truncate(MAX_LISTS - 1);
-            summaries.insert(0, Summary { list, witnesses, took });
+            summaries.insert(0, Summary { list, witnesses, took, made });
             let index = Index { summaries, written_at: now };
             self.index_entry(name)?.put(encode(&index)).await?;
         }

@@ -38,7 +38,7 @@ use crate::observe;
 pub(crate) const NESTED_RUN_VAR: &str = "EVALMESH_INSIDE";
 
 /// A new number takes all answers out of use, as a new topic for their failures requires.
-const REVISION: u8 = 1;
+const REVISION: u8 = 2;
 
 /// Larger files are identified by their size and times, because hashing them takes too long.
 pub(crate) const MAX_HASHED_BYTES: u64 = 512 * 1024 * 1024;

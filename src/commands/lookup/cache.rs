@@ -10,6 +10,7 @@ mod before;
 mod bucket;
 mod conflicts;
 mod forget;
+mod outputs;
 mod passes;
 mod piped;
 
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::before::Before;
 use self::bucket::BucketIndex;
 use self::conflicts::FAILED_ONCE;
+use self::outputs::Outputs;
 use super::download::Downloads;
 use super::failures::{self, Fingerprints};
 use super::verdict::{self, Verdict};
@@ -115,6 +117,7 @@ pub(crate) struct Cache<'a> {
     pub(crate) states: Vec<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
     pub(crate) fingerprints: Fingerprints,
+    outputs: Outputs,
     looked_up_at: SystemTime,
     /// How long the command took when the newest of its lists was recorded.
     pub(crate) took_before: Option<Duration>,
@@ -155,6 +158,7 @@ impl<'a> Cache<'a> {
             start: Start::default(),
             states: Vec::new(),
             fingerprints: HashMap::default(),
+            outputs: Outputs::default(),
             looked_up_at: SystemTime::UNIX_EPOCH,
             took_before: None,
             part: None,
@@ -207,6 +211,7 @@ impl<'a> Cache<'a> {
                 summaries.retain(|summary| summary.witnesses.iter().all(exists));
                 self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
                 for summary in summaries.iter().take(MAX_LISTS_TRIED) {
+                    self.outputs.note_summary((scope, summary.list), &summary.made);
                     if !self.untried.contains(&(scope, summary.list)) {
                         self.untried.push_back((scope, summary.list));
                     }
@@ -241,6 +246,7 @@ impl<'a> Cache<'a> {
         (scope, list): ListId,
     ) -> Result<Option<(State, Vec<Input>)>, EvalError> {
         let Some(inputs) = self.lists(scope).get::<Input>(list).await? else { return Ok(None) };
+        self.outputs.note_list((scope, list), &inputs);
         let (key, dirs) = (self.key(scope), &self.question.dirs);
         let new: Vec<_> = inputs.iter().filter(|it| !self.fingerprints.contains_key(it)).collect();
         for (input, fingerprint) in new.iter().zip(input::fingerprints(&new, dirs)) {
@@ -248,6 +254,7 @@ impl<'a> Cache<'a> {
                 Some(view) => view.fingerprint(input, self.question),
                 None => input.fingerprint_in_part(self.question),
             };
+            let own = own.or_else(|| self.outputs.fingerprint(input));
             self.fingerprints.insert((*input).clone(), own.unwrap_or(fingerprint));
         }
         let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
@@ -466,7 +473,7 @@ impl<'a> Cache<'a> {
 
     /// Makes a key lead to these inputs. Returns their state, and the hash of their list.
     async fn add(
-        &self,
+        &mut self,
         scope: Scope,
         inputs: &Inputs,
         took: Duration,
@@ -480,7 +487,12 @@ impl<'a> Cache<'a> {
         let files: Vec<_> = list.iter().filter(is_own_file).map(|it| it.name.to_vec()).collect();
         let step = files.len().div_ceil(WITNESS_COUNT).max(1);
         let witnesses = files.into_iter().rev().step_by(step).collect();
-        let list = self.lists(scope).add(&list, witnesses, took, has_failed).await?;
+        let made = if self.question.is_compiler() {
+            Vec::new()
+        } else {
+            self.outputs.note_run(inputs, &self.question.dirs)
+        };
+        let list = self.lists(scope).add(&list, witnesses, made, took, has_failed).await?;
         let fingerprinted = inputs.iter().map(|(input, it)| (input, *it));
         Ok((State::new(scope, self.key(scope), fingerprinted), list))
     }

@@ -129,10 +129,11 @@ fn may_be_output(input: &Input, found: Digest, dirs: &BaseDirs, began_at: u64) -
     if input.is_outside() || !matches!(input.kind, Kind::State | Kind::Existence | Kind::Type) {
         return false;
     }
-    let Ok(present) = dirs.path(&input.name).symlink_metadata() else { return false };
+    let existed = exists(found.fingerprint());
+    let Ok(present) = dirs.path(&input.name).symlink_metadata() else { return existed };
     let began = SystemTime::UNIX_EPOCH + Duration::from_micros(began_at);
     let is_written = present.modified().is_ok_and(|it| it >= began);
-    present.is_dir() || !exists(found.fingerprint()) || is_written && input.kind != Kind::State
+    present.is_dir() || !existed || is_written && input.kind != Kind::State
 }
 
 /// The id of the bucket's index with the lists of a command's latest failures.

@@ -4,6 +4,7 @@
 mod failures;
 mod forgetting;
 mod nested;
+mod outputs;
 
 use super::*;
 use crate::cache::Cache;

@@ -5,7 +5,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime};
 
-use super::{Cache, Fingerprints, State};
+use super::{Cache, Fingerprints, Outputs, State};
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::id::Digest;
 use crate::memo::refuted::{Start, UsedPart};
@@ -15,6 +15,7 @@ use crate::message::ListHash;
 pub(crate) struct Before {
     states: Vec<State>,
     fingerprints: Fingerprints,
+    outputs: Outputs,
     looked_up_at: SystemTime,
     start: Start,
     bucket: super::BucketIndex,
@@ -36,14 +37,15 @@ impl Before {
 impl Cache<'_> {
     pub(crate) fn suspend(self) -> Before {
         let was_refuted = self.was_refuted();
-        let Self { states, fingerprints, looked_up_at, start, bucket, .. } = self;
-        Before { states, fingerprints, looked_up_at, start, bucket, was_refuted }
+        let Self { states, fingerprints, outputs, looked_up_at, start, bucket, .. } = self;
+        Before { states, fingerprints, outputs, looked_up_at, start, bucket, was_refuted }
     }
 
     pub(crate) fn resume(&mut self, before: Before) {
         self.states = before.states;
         self.fingerprints = before.fingerprints;
         self.looked_up_at = before.looked_up_at;
+        self.outputs = before.outputs;
         self.start = before.start;
         self.bucket = before.bucket;
     }

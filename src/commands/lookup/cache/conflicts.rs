@@ -224,6 +224,7 @@ impl Cache<'_> {
             return;
         }
         inputs.remove(&input_of_failures());
+        self.outputs.remove_from(&mut inputs, &self.question.dirs);
         let announce = failures::announce(self.host, self.question, start, &inputs);
         // On a full disk the statement holds nonetheless, and the run may yet refute a pass.
         if let Err(error) = Box::pin(announce).await {
@@ -263,6 +264,9 @@ impl Cache<'_> {
         let earlier = self.compare(&states, reply).await?;
         if self.refute_if_due(&states, own, &earlier, reply, Some(inputs)).await? {
             return Err(Unrecordable::Flaky);
+        }
+        if self.question.compares_files && !is_in_doubt {
+            Box::pin(self.compare_with_clean(reply)).await?;
         }
         if reply.status.is_ok() && !self.question.is_compiler() {
             Box::pin(self.check_other_keys(inputs)).await?;
@@ -305,7 +309,7 @@ impl Cache<'_> {
             self.outdate_opposites(&states, &reply).await?;
         }
         if code == 0 {
-            self.replace_earlier(None).await?;
+            Box::pin(self.replace_earlier(None)).await?;
         }
         Ok(false)
     }
@@ -318,6 +322,17 @@ impl Cache<'_> {
         if !(self.question.is_fresh || is_refresh) || self.question.is_compiler() {
             return Ok(());
         }
+        let mut ids = self.earlier_entries(own).await?;
+        for mut other in self.before_and_after_builds() {
+            Box::pin(other.begin()).await?;
+            other.find_all_states().await?;
+            ids.extend(other.earlier_entries(None).await?);
+        }
+        self.host.call_if_known(calls::replace(Vec::from_iter(ids))).await?;
+        Ok(())
+    }
+
+    async fn earlier_entries(&self, own: Option<State>) -> Result<BTreeSet<ContentId>, EvalError> {
         let mut ids = BTreeSet::new();
         for FoundVerdict { id, .. } in self.verdicts_in(&self.states).await? {
             // Its date shows how far the clock of its producer is ahead.
@@ -332,11 +347,7 @@ impl Cache<'_> {
                 ids.insert(id);
             }
         }
-        self.host
-            .call_if_known(calls::replace(Vec::from_iter(ids)))
-            .await
-            .map(drop)
-            .map_err(Into::into)
+        Ok(ids)
     }
 
     /// Lets the states of the lookup and these parts be cached again, as far as this node may.

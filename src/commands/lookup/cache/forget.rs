@@ -83,7 +83,10 @@ impl Cache<'_> {
         let portable =
             known.filter(|(input, _)| !matches!(input.kind, Kind::Variable | Kind::Stamp));
         let inputs = portable.map(|(input, fingerprint)| (input.clone(), *fingerprint));
-        caches[0].announce_failure_of(&caches[0].start.of_forgetting(), inputs.collect()).await;
+        let mut inputs = inputs.collect();
+        let [alone, nested] = caches;
+        nested.outputs.remove_from(&mut inputs, &nested.question.dirs);
+        alone.announce_failure_of(&alone.start.of_forgetting(), inputs).await;
     }
 
     /// Retracts the records of a key that have one of these [`Trace::inputs_digest`]s. Returns the

@@ -1,0 +1,73 @@
+//! Scripts that look for their own output, and so have one answer each in a clean checkout and in
+//! a built one.
+
+use super::*;
+
+impl Machine {
+    fn builds(&self, text: &str) -> &Self {
+        self.behaves(&format!("cat source >&2; mkdir -p out; ls out/a; echo {text} > out/a"))
+    }
+
+    fn clean(&self) -> &Self {
+        fs::remove_dir_all(self.path("project/out")).expect("removed");
+        self
+    }
+
+    fn built(&self) -> String {
+        fs::read_to_string(self.path("project/out/a")).expect("read")
+    }
+}
+
+#[test]
+fn forget_and_fresh_in_a_built_checkout_reach_the_clean_one_but_no_other_version() {
+    for (option, line) in [("--forget", &TEST), ("--fresh", &TEST), ("--fresh", &SUITE)] {
+        let machine = Machine::new("");
+        assert!(machine.builds("bad").edit("1").run(line).is_cached());
+        assert!(machine.clean().edit("2").run(line).is_cached());
+        assert_eq!(machine.builds("good").attempt(&["run", option], line).code, 0);
+        assert!(machine.clean().run(line).is_cached());
+        assert_eq!(machine.built(), "good\n", "{option} {line:?}");
+        assert!(machine.clean().run(line).is_hit());
+        assert!(machine.clean().edit("1").run(line).is_hit());
+    }
+}
+
+#[test]
+fn forget_and_fresh_in_a_clean_checkout_reach_the_built_one() {
+    for option in ["--forget", "--fresh"] {
+        let machine = Machine::new("");
+        machine.behaves("ls >&2; mkdir -p out; echo bad");
+        assert!(machine.test(&[]).is_cached() && machine.test(&[]).is_cached());
+        machine.behaves("ls >&2; mkdir -p out; echo good").clean().test(&[option]);
+        assert_eq!([machine.test(&[]).out, machine.test(&[]).out], ["good\n"; 2], "{option}");
+    }
+}
+
+#[test]
+fn a_failure_that_has_met_its_earlier_output_ends_the_pass_that_has_made_it() {
+    for failure in ["rm out/a", "cat out/a; echo > out/a", "cat out/a"] {
+        let machine = Machine::new("");
+        assert!(machine.builds("a").edit("1").test(&[]).is_cached());
+        assert_eq!(machine.behaves(&format!("{failure}; exit 1")).test(&[]).code, 1);
+        assert!(!machine.clean().is_green(&[]), "{failure}");
+        assert!(machine.builds("a").test(&[]).is_cached(), "it is not flaky");
+    }
+}
+
+#[test]
+fn what_a_refuting_run_has_left_does_not_block_the_way_back() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("mkdir -p out").test(&[]).is_cached());
+    machine.clean().behaves("mkdir -p out; exit 1").test(&["--fresh"]);
+    machine.wait_for_flaky(1);
+    assert!(machine.test(&["--forget"]).out.contains("no longer counts as flaky"));
+    assert!(machine.clean().behaves("mkdir -p out").test(&[]).is_cached());
+}
+
+#[test]
+fn verify_in_a_built_checkout_compares_the_files_of_the_clean_one() {
+    let machine = Machine::new("");
+    assert!(machine.builds("bad").edit("1").test(&[]).is_cached());
+    let ended = machine.builds("good").test(&["--verify", "100"]);
+    assert!(ended.told.contains("those of the cached run: out/a"), "{ended:?}");
+}
