@@ -66,6 +66,8 @@ pub(super) struct Peer {
     pub(super) has_restarted: bool,
     /// When the last message arrived, or the connection opened.
     pub(super) last_received_at: Time,
+    /// When it last sent a leaf that no transfer awaits any more.
+    pub(super) last_stale_leaf_at: Option<Time>,
     /// The seconds between two of its heartbeats.
     pub(super) pace: u8,
     /// The peer's requests that this node is working on, each with the 64-bit short form of the id
@@ -120,6 +122,7 @@ impl Peer {
             label_exchange: LabelExchange::default(),
             retractions: RetractionExchange::default(),
             last_received_at: now,
+            last_stale_leaf_at: None,
             pace: 1,
             serving: BTreeMap::new(),
             pending_checks: 0,

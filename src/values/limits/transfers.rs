@@ -38,3 +38,6 @@ pub const SLOW_TRANSFER_BYTES: u64 = 1024 * 1024;
 
 /// A transfer that has received nothing valid for this long fails.
 pub const TRANSFER_STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same while its holders still send what abandoned transfers have asked for.
+pub(crate) const QUEUED_TRANSFER_TIMEOUT: Duration = Duration::from_mins(2);

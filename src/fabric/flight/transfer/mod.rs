@@ -31,8 +31,8 @@ use crate::fabric::time::TimerKey;
 use crate::fabric::{Fabric, FlightId, Liveness, Output, Step, Time, Timer};
 use crate::id::NodeId;
 use crate::limits::{
-    INITIAL_RTT, MAX_HOLDERS, SLOW_TRANSFER_BYTES, SLOW_TRANSFER_WINDOW, SOURCE_STALL_TIMEOUT,
-    STEAL_INTERVAL, TRANSFER_STALL_TIMEOUT,
+    INITIAL_RTT, MAX_HOLDERS, QUEUED_TRANSFER_TIMEOUT, SLOW_TRANSFER_BYTES, SLOW_TRANSFER_WINDOW,
+    SOURCE_STALL_TIMEOUT, STEAL_INTERVAL, TRANSFER_STALL_TIMEOUT,
 };
 use crate::message::{AskId, Message};
 use crate::proof::Evidence;
@@ -276,7 +276,14 @@ impl Fabric {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let Some(transfer) = flight.transfer_mut() else { return };
         transfer.next_check = None;
-        if step.now - transfer.last_progress_at >= TRANSFER_STALL_TIMEOUT {
+        // Requests cannot be cancelled, so these may wait behind those of an abandoned download.
+        let is_queued = transfer.assembly.is_none()
+            && transfer.scheduler.sources().all(|source| {
+                let last = self.peers.get(&source).and_then(|peer| peer.last_stale_leaf_at);
+                last.is_some_and(|at| step.now - at < SOURCE_STALL_TIMEOUT)
+            });
+        let limit = if is_queued { QUEUED_TRANSFER_TIMEOUT } else { TRANSFER_STALL_TIMEOUT };
+        if step.now - transfer.last_progress_at >= limit {
             return self.fail_transfer(step, flight_id);
         }
         if transfer.assembly.is_some() {
@@ -305,6 +312,7 @@ impl Fabric {
         }
         let transfer = self.transfer_mut(flight_id);
         let retried = transfer
+            .filter(|_| !is_queued)
             .map(|transfer| transfer.scheduler.requeue_if_all_stalled(step.now))
             .unwrap_or_default();
         self.counters.retried += retried.len() as u64;

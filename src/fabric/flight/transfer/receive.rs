@@ -72,6 +72,11 @@ impl Fabric {
         bytes: Bytes,
     ) {
         let len = bytes.len();
+        if !self.flight_of_ask.contains_key(&ask)
+            && let Some(peer) = self.peers.get_mut(&sender)
+        {
+            peer.last_stale_leaf_at = Some(step.now);
+        }
         let transfer = self.transfer_of(sender, ask);
         match transfer
             .and_then(|(_, transfer)| transfer.scheduler.verify_leaf(ask, leaf_index, bytes))

@@ -10,7 +10,8 @@ use crate::bao::{LEAF, proof_of};
 use crate::error::LimitHit;
 use crate::id::Digest;
 use crate::limits::{
-    CHUNK, CHUNKS_IN_FLIGHT, SLOW_TRANSFER_WINDOW, SOURCE_STALL_TIMEOUT, TRANSFER_STALL_TIMEOUT,
+    CHUNK, CHUNKS_IN_FLIGHT, QUEUED_TRANSFER_TIMEOUT, SLOW_TRANSFER_WINDOW, SOURCE_STALL_TIMEOUT,
+    TRANSFER_STALL_TIMEOUT,
 };
 
 /// A chunk that a holder was asked for: the ask, where the chunk begins, and how long it is.
@@ -410,4 +411,20 @@ fn a_holder_that_has_sent_nothing_is_asked_again_for_one_chunk_only() {
     fetch.bring(&holder, again[0]);
     assert_eq!(fetch.bring_all(&holder), 2);
     fetch.assert_delivered();
+}
+
+#[test]
+fn a_transfer_waits_behind_an_abandoned_one_but_not_for_ever() {
+    for (backlog, goes_on) in [(TRANSFER_STALL_TIMEOUT, true), (QUEUED_TRANSFER_TIMEOUT, false)] {
+        let (script, [holder]) = holders([4]);
+        let mut fetch = Fetch::start(script, &holder, chunks(3));
+        let wanted = fetch.wanted(&holder);
+        for _ in 0..backlog.as_secs() + 2 {
+            let stale = Message::Leaf { ask: AskId(u64::MAX), number: 0, bytes: Bytes::new() };
+            fetch.script.say(&holder, stale);
+            fetch.script.pass(ms(1000));
+            fetch.script.answer_heartbeats(&holder);
+        }
+        assert_eq!(fetch.script.fabric.flight_of_ask.contains_key(&wanted[0].0), goes_on);
+    }
 }
