@@ -52,6 +52,8 @@ pub(crate) struct Start {
     known: BTreeMap<u64, u64>,
     /// The same for all signers that did not fit.
     known_of_others: u64,
+    /// Short hashes of the names of the paths that it has found missing, and has made.
+    made: BTreeSet<u64>,
 }
 
 impl Start {
@@ -82,7 +84,15 @@ impl Start {
     }
 
     pub(crate) fn knowing_all(&self) -> Self {
-        Self { known_of_others: u64::MAX, ..Self::new(self.topic, self.at) }
+        Self { known: BTreeMap::new(), known_of_others: u64::MAX, ..self.clone() }
+    }
+
+    pub(crate) fn note_made(&mut self, name: &[u8]) {
+        self.made.insert(Digest::of(name).fingerprint());
+    }
+
+    pub(crate) fn has_made(&self, name: &[u8]) -> bool {
+        !self.made.is_empty() && self.made.contains(&Digest::of(name).fingerprint())
     }
 
     /// What `--forget` signs its failure with.

@@ -175,7 +175,14 @@ impl Input {
         self.name.split(|byte| *byte == SEPARATOR).next().unwrap_or_default()
     }
 
-    fn details(&self) -> impl Iterator<Item = &[u8]> {
+    /// Whether it is of a path that matches, or of one below that. A stamp is of no other checkout.
+    pub(crate) fn is_within(&self, matches: impl Fn(&[u8]) -> bool) -> bool {
+        let name = self.subject();
+        let mut ends = memchr::memchr_iter(b'/', name).chain([name.len()]);
+        self.is_path() && self.kind != Kind::Stamp && ends.any(|end| matches(&name[..end]))
+    }
+
+    pub(crate) fn details(&self) -> impl Iterator<Item = &[u8]> {
         self.name.split(|byte| *byte == SEPARATOR).skip(1)
     }
 

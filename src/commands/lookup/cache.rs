@@ -13,6 +13,7 @@ mod forget;
 mod outputs;
 mod passes;
 mod piped;
+mod replace;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::path::PathBuf;
@@ -338,6 +339,9 @@ impl<'a> Cache<'a> {
         let inputs = is_signed.then(|| answer.inputs.clone());
         let committed = self.record(answer).await;
         if is_signed {
+            if committed.is_err() && self.answer.is_none() {
+                Box::pin(self.replace_earlier(None)).await?;
+            }
             Box::pin(self.announce_pass(inputs.as_ref().filter(|_| committed.is_ok()))).await?;
         }
         // A first failure is not cached, but leaves a marker.
@@ -350,6 +354,7 @@ impl<'a> Cache<'a> {
     async fn record(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
         let Answer { mut reply, inputs, for_replay, doubt, unfit, .. } = answer;
         self.start.learn_earlier(&failures::of_nested(self.host, inputs.keys()).await?);
+        self.note_outputs(&inputs);
         Manifest::set_start(&mut reply, self.start.clone());
         if !reply.status.is_ok() {
             tokio::join!(biased; self.announce_failure(inputs.clone()), self.reload_bucket_index());
@@ -473,7 +478,7 @@ impl<'a> Cache<'a> {
 
     /// Makes a key lead to these inputs. Returns their state, and the hash of their list.
     async fn add(
-        &mut self,
+        &self,
         scope: Scope,
         inputs: &Inputs,
         took: Duration,
@@ -487,11 +492,7 @@ impl<'a> Cache<'a> {
         let files: Vec<_> = list.iter().filter(is_own_file).map(|it| it.name.to_vec()).collect();
         let step = files.len().div_ceil(WITNESS_COUNT).max(1);
         let witnesses = files.into_iter().rev().step_by(step).collect();
-        let made = if self.question.is_compiler() {
-            Vec::new()
-        } else {
-            self.outputs.note_run(inputs, &self.question.dirs)
-        };
+        let made = self.positions_of_outputs(&list);
         let list = self.lists(scope).add(&list, witnesses, made, took, has_failed).await?;
         let fingerprinted = inputs.iter().map(|(input, it)| (input, *it));
         Ok((State::new(scope, self.key(scope), fingerprinted), list))

@@ -262,9 +262,11 @@ impl<'a> Comparison<'a> {
             let is_shared = failure.subject.topic().of_forgetting() == pass.topic.of_forgetting();
             let host = if is_shared { self.host.without_scope() } else { self.host.clone() };
             let is_later = pass.may_precede(failure.at);
-            if let Some(list) =
+            if let Some(mut list) =
                 self.fetch_list(&host, failure.list, is_later && !has_bucket).await?
             {
+                // The failure may have been in a checkout that this pass has built.
+                list.retain(|(input, _)| !input.is_within(|name| pass.has_made(name)));
                 if !self.differs(failure, list, &read, environment).await? {
                     return Ok(Some(Unreplayable::Failed));
                 }

@@ -190,7 +190,8 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
         }
         Ending::Passed(mut read) => {
             cache.announce_pass(None).await?;
-            cache.replace_earlier(None).await?;
+            cache.note_outputs(&read);
+            Box::pin(cache.replace_earlier(None)).await?;
             failures::remove_secrets(&mut read, cache.question);
             let (list, stored) = failures::store_list(cache.host, &read).await;
             done.part = Some(cache.suspend().into_unrecorded_pass(stored.is_ok().then_some(list)));

@@ -4,8 +4,6 @@
 //! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
 //! and the fleet is told. The passes that a failure does not see are left to `lookup/failures`.
 
-use std::collections::BTreeSet;
-
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
@@ -48,9 +46,9 @@ struct Contradicted {
     producer: Option<NodeId>,
 }
 
-struct FoundVerdict {
+pub(super) struct FoundVerdict {
     state: State,
-    id: ContentId,
+    pub(super) id: ContentId,
     verdict: Verdict,
 }
 
@@ -224,7 +222,7 @@ impl Cache<'_> {
             return;
         }
         inputs.remove(&input_of_failures());
-        self.outputs.remove_from(&mut inputs, &self.question.dirs);
+        let inputs = self.outputs.without_missing(inputs, &self.question.dirs);
         let announce = failures::announce(self.host, self.question, start, &inputs);
         // On a full disk the statement holds nonetheless, and the run may yet refute a pass.
         if let Err(error) = Box::pin(announce).await {
@@ -314,42 +312,6 @@ impl Cache<'_> {
         Ok(false)
     }
 
-    /// After a pass with `--fresh`, withdraws the earlier answers for these inputs, so that they do
-    /// not return if the new one is not cached, or ends with this node's membership. `own` is the
-    /// state of the new one, which is yet to be recorded.
-    pub(crate) async fn replace_earlier(&self, own: Option<State>) -> Result<(), EvalError> {
-        let is_refresh = self.is_verifying && self.question.embedding.is_some();
-        if !(self.question.is_fresh || is_refresh) || self.question.is_compiler() {
-            return Ok(());
-        }
-        let mut ids = self.earlier_entries(own).await?;
-        for mut other in self.before_and_after_builds() {
-            Box::pin(other.begin()).await?;
-            other.find_all_states().await?;
-            ids.extend(other.earlier_entries(None).await?);
-        }
-        self.host.call_if_known(calls::replace(Vec::from_iter(ids))).await?;
-        Ok(())
-    }
-
-    async fn earlier_entries(&self, own: Option<State>) -> Result<BTreeSet<ContentId>, EvalError> {
-        let mut ids = BTreeSet::new();
-        for FoundVerdict { id, .. } in self.verdicts_in(&self.states).await? {
-            // Its date shows how far the clock of its producer is ahead.
-            self.host.fetch_record(id).await?;
-            ids.insert(id);
-        }
-        for state in self.states.iter().filter(|it| !it.is_of_failure).chain(&own) {
-            let id = self.entry(ANSWER_KIND, *state)?.id;
-            // A holder may be away. But the ids of a scope must not be signed.
-            if self.host.scope_of_questions().is_none() || self.host.record_of(id).await?.is_some()
-            {
-                ids.insert(id);
-            }
-        }
-        Ok(ids)
-    }
-
     /// Lets the states of the lookup and these parts be cached again, as far as this node may.
     pub(crate) async fn clear(&mut self, parts: &[UsedPart]) -> Result<(), EvalError> {
         for state in &self.states {
@@ -432,7 +394,10 @@ impl Cache<'_> {
         Ok(Some(Contradicted { state, id, producer: self.host.producer_of(witness).await? }))
     }
 
-    async fn verdicts_in(&self, states: &[State]) -> Result<Vec<FoundVerdict>, EvalError> {
+    pub(super) async fn verdicts_in(
+        &self,
+        states: &[State],
+    ) -> Result<Vec<FoundVerdict>, EvalError> {
         let mut found = Vec::new();
         if self.question.is_compiler() {
             return Ok(found);

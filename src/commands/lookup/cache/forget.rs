@@ -85,7 +85,9 @@ impl Cache<'_> {
         let inputs = portable.map(|(input, fingerprint)| (input.clone(), *fingerprint));
         let mut inputs = inputs.collect();
         let [alone, nested] = caches;
-        nested.outputs.remove_from(&mut inputs, &nested.question.dirs);
+        alone.outputs.remove_from(&mut inputs);
+        nested.outputs.remove_from(&mut inputs);
+        let inputs = nested.outputs.without_missing(inputs, &nested.question.dirs);
         alone.announce_failure_of(&alone.start.of_forgetting(), inputs).await;
     }
 

@@ -1,11 +1,11 @@
 //! Relates the answers of a clean checkout to those of a built one.
 //!
 //! A script with `mkdir -p out` has other inputs the second time, and so a second answer. To its
-//! user both are of the same files. So the summary of a list says which inputs the run has made,
-//! and whatever withdraws one of the two answers also withdraws the other.
+//! user both are of the same files. So an answer and the summary of its list say which inputs the
+//! run has made, and whatever withdraws one of the two answers also withdraws the other.
 //!
-//! Invariant: this never leads to a replay or makes a command flaky. With `mkdir out`, the second
-//! run fails rightly.
+//! Invariant: this never leads to a replay, and the two never refute each other. With `mkdir out`,
+//! the second run fails rightly.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::record::answer::Manifest;
 use crate::error::EvalError;
 use crate::id::Digest;
-use crate::memo::state::{self, BaseDirs};
+use crate::memo::state::{self, BaseDirs, SEPARATOR};
 use crate::reply::Reply;
 
 /// The portable names of the paths that one run has found missing, and has made.
@@ -24,12 +24,24 @@ use crate::reply::Reply;
 struct Made(BTreeSet<Bytes>);
 
 impl Made {
-    /// Whether an input is one of the paths, or lies below one.
     fn covers(&self, input: &Input) -> bool {
-        let name = input.subject();
-        let mut ends = memchr::memchr_iter(b'/', name).chain([name.len()]);
-        matches!(input.kind, Kind::State | Kind::Existence | Kind::Type | Kind::Listing)
-            && ends.any(|end| self.0.contains(&name[..end]))
+        input.is_within(|name| self.0.contains(name))
+    }
+
+    /// Those of a run that has just ended, without the ones below others.
+    fn by_run(inputs: &Inputs, dirs: &BaseDirs) -> Self {
+        let mut made = Self::default();
+        for (input, found) in inputs {
+            if matches!(input.kind, Kind::State | Kind::Existence | Kind::Type)
+                && !input.is_outside()
+                && input::is_absent(*found)
+                && !made.covers(input)
+                && exists(&input.name, dirs)
+            {
+                made.0.insert(input.name.clone());
+            }
+        }
+        made
     }
 }
 
@@ -57,42 +69,58 @@ impl Outputs {
         }
     }
 
-    /// Notes a run that has just ended. Returns the positions for its summary.
-    pub(super) fn note_run(&mut self, inputs: &Inputs, dirs: &BaseDirs) -> Vec<usize> {
-        let (mut made, mut positions) = (Made::default(), Vec::new());
-        for (position, (input, found)) in inputs.iter().enumerate() {
-            if matches!(input.kind, Kind::State | Kind::Existence | Kind::Type)
-                && !input.is_outside()
-                && input::is_absent(*found)
-                && !made.covers(input)
-                && exists(&input.name, dirs)
-            {
-                made.0.insert(input.name.clone());
-                positions.push(position);
-            }
-        }
-        self.of_runs.extend((!positions.is_empty()).then_some(made));
-        positions
-    }
-
     /// The fingerprint of an input that this lookup takes to be missing.
     pub(super) fn fingerprint(&self, input: &Input) -> Option<Digest> {
         self.hidden.as_ref()?.covers(input).then(state::absent)
     }
 
-    /// Removes the inputs that tell a clean checkout from a built one.
-    pub(super) fn remove_from(&self, inputs: &mut Inputs, dirs: &BaseDirs) {
-        for made in &self.of_runs {
-            let missing = made.0.iter().filter(|name| !exists(name, dirs));
-            let parents: BTreeSet<_> =
-                missing.map(|name| &name[..memchr::memrchr(b'/', name).unwrap_or(0)]).collect();
-            let lacks_one = |it: &Input| it.kind == Kind::Listing && parents.contains(it.subject());
-            inputs.retain(|input, _| !made.covers(input) && !lacks_one(input));
-        }
+    /// Removes all that a known run has made.
+    pub(super) fn remove_from(&self, inputs: &mut Inputs) {
+        inputs.retain(|input, _| !self.of_runs.iter().any(|made| made.covers(input)));
+    }
+
+    /// Removes what shows that a checkout lacks the outputs. Their contents still count, since
+    /// people edit a file that a script has once copied from an example.
+    pub(super) fn without_missing(&self, mut inputs: Inputs, dirs: &BaseDirs) -> Inputs {
+        let all = Made(self.of_runs.iter().flat_map(|made| made.0.iter().cloned()).collect());
+        inputs.retain(|input, found| !(input::is_absent(*found) && all.covers(input)));
+        let missing: Vec<_> = all.0.iter().filter(|name| !exists(name, dirs)).collect();
+        inputs.into_iter().map(|(input, found)| (leaving_out(input, &missing), found)).collect()
     }
 }
 
+/// Makes a listing leave out those of the paths that would be its entries.
+fn leaving_out(input: Input, paths: &[&Bytes]) -> Input {
+    if input.kind != Kind::Listing || paths.is_empty() {
+        return input;
+    }
+    let mut entries: BTreeSet<_> = input.details().collect();
+    for path in paths {
+        let start = memchr::memrchr(b'/', path).map_or(0, |slash| slash + 1);
+        if &path[..start.saturating_sub(1)] == input.subject() {
+            entries.insert(&path[start..]);
+        }
+    }
+    let name: Vec<_> = [input.subject()].into_iter().chain(entries).collect();
+    Input::new(Kind::Listing, name.join(&SEPARATOR))
+}
+
 impl Cache<'_> {
+    /// Notes what the run has made, once it has ended.
+    pub(crate) fn note_outputs(&mut self, inputs: &Inputs) {
+        if !self.question.is_compiler() {
+            let made = Made::by_run(inputs, &self.question.dirs);
+            made.0.iter().for_each(|name| self.start.note_made(name));
+            self.outputs.of_runs.insert(made);
+        }
+    }
+
+    /// Where that stands in a list, for its summary.
+    pub(super) fn positions_of_outputs(&self, list: &[&Input]) -> Vec<usize> {
+        let is_made = |it: &usize| list[*it].is_path() && self.start.has_made(&list[*it].name);
+        (0..list.len()).filter(is_made).collect()
+    }
+
     /// For each known run, a lookup that sees the workspace without what that run has made.
     pub(crate) fn before_builds(&self) -> Vec<Self> {
         let is_here = |made: &&Made| made.0.iter().any(|name| exists(name, &self.question.dirs));
@@ -144,10 +172,16 @@ mod tests {
         std::fs::create_dir_all(workspace.path().join("out/a")).unwrap();
         let dirs = BaseDirs::new(workspace.path());
         let missing = |name| (Input::new(Kind::Existence, name), state::absent());
-        let mut inputs: Inputs = ["local", "out", "out/a", "out2"].map(missing).into();
-        let mut outputs = Outputs::default();
-        assert_eq!(outputs.note_run(&inputs, &dirs), [1]);
-        outputs.remove_from(&mut inputs, &dirs);
-        assert_eq!(inputs, ["local", "out2"].map(missing).into());
+        let inputs: Inputs = ["local", "out", "out/a", "out2"].map(missing).into();
+        let outputs =
+            Outputs { of_runs: [Made::by_run(&inputs, &dirs)].into(), ..Outputs::default() };
+        assert_eq!(outputs.without_missing(inputs, &dirs), ["local", "out2"].map(missing).into());
+    }
+
+    #[test]
+    fn a_listing_leaves_out_its_own_entries_only() {
+        let paths = ["a", "dir/b", "dir/c/d"].map(Bytes::from);
+        let name = |it| leaving_out(Input::new(Kind::Listing, it), &paths.each_ref()).name;
+        assert_eq!([name("\0z"), name("dir"), name("other")], ["\0a\0z", "dir\0b", "other"]);
     }
 }

@@ -31,13 +31,19 @@ impl<'a> Cache<'a> {
         if !may_borrow {
             return Ok(None);
         }
-        let note = self.note_of_streams(state)?.get().await?;
-        let Some(streams) = note.as_ref().and_then(entry::decode::<Streams>) else {
-            return Ok(None);
-        };
-        let piped = self.host.entry(ANSWER_KIND, self.entry_key_with(state, streams))?;
+        let Some(piped) = self.piped_entry(state).await? else { return Ok(None) };
         let answer = self.downloads.fresh_answer(&piped, &mut self.declined).await?;
         Ok(answer.map(|answer| (piped, answer)))
+    }
+
+    /// The entry that the note of a state leads to, if the caller has a terminal.
+    pub(super) async fn piped_entry(&self, state: State) -> Result<Option<Entry<'a>>, EvalError> {
+        if !self.question.streams.is_one_terminal() {
+            return Ok(None);
+        }
+        let note = self.note_of_streams(state)?.get().await?;
+        let streams = note.as_ref().and_then(entry::decode::<Streams>);
+        streams.map(|it| self.host.entry(ANSWER_KIND, self.entry_key_with(state, it))).transpose()
     }
 
     /// Leaves the note for an answer that has just been recorded, if that serves a terminal.

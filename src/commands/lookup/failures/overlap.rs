@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use crate::commands::key::input::{self, Input, Kind};
 use crate::id::Digest;
-use crate::memo::state::{self, SEPARATOR};
+use crate::memo::state;
 
 /// How an input of a failure relates to a pass.
 #[derive(Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl<'a> PassInputs<'a> {
             | Kind::PackageScope => self.overlap_of_path(input),
             // The failure may have found an entry that the pass has made, and so leaves out.
             Kind::Listing => match self.find(subject, &[Kind::Listing]) {
-                Some(own) if details(&own.0).all(|name| details(input).any(|it| it == name)) => {
+                Some(own) if own.0.details().all(|name| input.details().any(|it| it == name)) => {
                     Overlap::Present(Some(own.clone()))
                 }
                 _ => Overlap::Unrelated,
@@ -72,7 +72,8 @@ impl<'a> PassInputs<'a> {
         if input.kind != Kind::LockFile
             && let Some((own, _)) = self.find(path, &[Kind::LockFile])
         {
-            let state = details(own).find_map(|it| str::from_utf8(it).ok()?.parse::<Digest>().ok());
+            let state =
+                own.details().find_map(|it| str::from_utf8(it).ok()?.parse::<Digest>().ok());
             return match state {
                 Some(state) if input.kind == Kind::State => Overlap::Exact(state.fingerprint()),
                 _ => Overlap::Unrelated,
@@ -95,7 +96,7 @@ impl<'a> PassInputs<'a> {
         };
         match self.find(dir, &[Kind::Listing]) {
             // The fingerprint of a lock file does not say whether it exists.
-            Some(own) if input.kind != Kind::LockFile && details(&own.0).all(|it| it != name) => {
+            Some(own) if input.kind != Kind::LockFile && own.0.details().all(|it| it != name) => {
                 Overlap::Listed(own.clone())
             }
             _ => Overlap::Unrelated,
@@ -114,9 +115,4 @@ impl<'a> PassInputs<'a> {
 /// Whether there was something at a path with this shortened fingerprint.
 pub(super) fn exists(found: u64) -> bool {
     found != state::absent().fingerprint() && found != state::blocked().fingerprint()
-}
-
-/// The names that a listing leaves out, or the state of a lock file.
-fn details(input: &Input) -> impl Iterator<Item = &[u8]> {
-    input.name.split(|byte| *byte == SEPARATOR).skip(1)
 }

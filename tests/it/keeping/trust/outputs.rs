@@ -71,3 +71,20 @@ fn verify_in_a_built_checkout_compares_the_files_of_the_clean_one() {
     let ended = machine.builds("good").test(&["--verify", "100"]);
     assert!(ended.told.contains("those of the cached run: out/a"), "{ended:?}");
 }
+
+#[test]
+fn a_failure_in_a_built_checkout_ends_the_command_whose_part_has_built_it() {
+    let machine = Machine::new("");
+    assert!(machine.builds("a").edit("1").run(&SUITE).is_cached());
+    assert_eq!(machine.behaves("cat out/a; exit 1").test(&[]).code, 1);
+    assert!(!machine.clean().has_passed(&SUITE));
+}
+
+#[test]
+fn a_file_that_a_script_has_once_made_still_tells_versions_apart() {
+    let machine = Machine::new("");
+    machine.behaves("test -f source || echo true > source; . ./source").test(&[]);
+    assert!(machine.edit(":").test(&[]).is_cached());
+    assert_eq!(machine.edit("false").test(&[]).code, 1);
+    assert!(machine.edit(":").is_green(&[]));
+}
