@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime};
 
 use super::{Cache, Fingerprints, Outputs, State};
-use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::key::input::{Input, Inputs, Kind, is_absent};
 use crate::id::Digest;
 use crate::memo::refuted::{Start, UsedPart};
 use crate::message::ListHash;
@@ -57,16 +57,10 @@ impl Cache<'_> {
         };
         // A file that has come or gone may be an input of another kind now.
         let has_come_or_gone = |(input, seen): (&Input, &Digest)| {
-            let is_read_as = |kind| inputs.contains_key(&Input::new(kind, input.name.clone()));
-            // The name of a listing has the entries that the run itself has made.
-            let is_same_listing = |(own, read): (&Input, &Digest)| {
-                own.kind == Kind::Listing && read == seen && own.subject() == input.subject()
-            };
             is_editable(input)
                 && !inputs.contains_key(input)
-                && [Kind::State, Kind::Existence, Kind::Type].into_iter().any(is_read_as)
+                && may_have_found_otherwise(inputs, input, *seen)
                 && input.fingerprint(&self.question.dirs) != *seen
-                && !(input.kind == Kind::Listing && inputs.iter().any(is_same_listing))
         };
         inputs.iter().any(differs) || self.fingerprints.iter().any(has_come_or_gone)
     }
@@ -85,6 +79,24 @@ impl Cache<'_> {
                 || (input.kind == Kind::State
                     && dirs.path(&input.name).metadata().is_ok_and(is_touched))
         })
+    }
+}
+
+/// Whether a run that has an input only in another form may have found it otherwise than `seen`.
+/// The workspace cannot tell, since the run itself may have changed it.
+fn may_have_found_otherwise(run: &Inputs, input: &Input, seen: Digest) -> bool {
+    let read_as = |kind| run.get(&Input::new(kind, &input.name));
+    let Some(&read) = [Kind::State, Kind::Existence, Kind::Type].into_iter().find_map(read_as)
+    else {
+        return false;
+    };
+    // The name of a listing has the entries that the run itself has made.
+    let is_other_listing = |(own, listed): (&Input, &Digest)| {
+        own.kind == Kind::Listing && own.subject() == input.subject() && *listed != seen
+    };
+    match input.kind {
+        Kind::Listing => is_absent(read) || run.iter().any(is_other_listing),
+        _ => !(is_absent(read) && is_absent(seen)),
     }
 }
 

@@ -88,3 +88,12 @@ fn a_file_that_a_script_has_once_made_still_tells_versions_apart() {
     assert_eq!(machine.edit("false").test(&[]).code, 1);
     assert!(machine.edit(":").is_green(&[]));
 }
+
+#[test]
+fn a_log_in_a_directory_that_only_the_pass_has_listed_is_no_edit() {
+    let machine = Machine::new("");
+    fs::create_dir(machine.path("project/logs")).expect("made");
+    assert!(machine.behaves("ls logs").test(&[]).is_cached());
+    let ended = machine.behaves("test -d logs; echo > logs/crash; exit 1").test(&["--fresh"]);
+    assert!(ended.told.contains("ended differently"), "{ended:?}");
+}
