@@ -224,16 +224,14 @@ async fn is_void(
     let refuted = host.refuted(start.all_topics(host).collect()).await?;
     let mut comparison = Comparison::new(host, dirs, &refuted);
     let inputs: Vec<_> = read.keys().cloned().collect();
+    let may_have_passed = || {
+        let mut passes = refuted.against_failure(&start, host);
+        refuted.is_displaced(&start, host)
+            || passes.any(|it| it.subject != start.passes_in_tools(host))
+    };
     Ok(refuted.may_have_dropped(&start)
-        || (!reply.status.is_ok()
-            && refuted
-                .against_failure(&start, host)
-                .any(|it| it.subject != start.passes_in_tools(host)))
-        || (reply.status.is_ok()
-            && comparison
-                .objection(&start, &inputs, read, Environment::OfProcess)
-                .await?
-                .is_some()))
+        || (!reply.status.is_ok() && may_have_passed())
+        || comparison.objection(&start, &inputs, read, Environment::OfProcess).await?.is_some())
 }
 
 /// The variables of this process that `evalmesh.toml` keeps from the commands in a directory.

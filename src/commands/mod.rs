@@ -284,7 +284,11 @@ async fn commit(
         Ok(answer) => answer,
         Err(reason) if reason.is_due_to_caller() => return Err(reason),
         Err(reason) => {
-            if let Some(read) = failed_on {
+            // What the cached runs have read stands in for what could not be observed.
+            let is_comparable = !status.success() && !cache.fingerprints.is_empty();
+            let looked_up =
+                || is_comparable.then(|| cache.fingerprints.clone().into_iter().collect());
+            if let Some(read) = failed_on.or_else(looked_up) {
                 cache.announce_unrecorded_failure(read, &reason).await;
             }
             let is_flaky =
@@ -339,13 +343,16 @@ pub(crate) async fn observe_build(
     let host = parts.as_ref().map(|parts| parts.host.clone());
     let progress = Progress::default();
     let running = observe(question, &history, None, progress.clone(), parts);
-    let Execution { status, took, output_error, answer, parts, tool_variables, .. } = match &host {
+    let cache = host.as_ref().map(|host| Box::new(Cache::without_lookup(host, question)));
+    let execution = match &host {
         Some(host) => progress.during(host, question, running).await?,
         None => running.await?,
     };
-    if let Some(host) = &host {
-        progress::credit_parts(host, question, parts.saved_in_all()).await;
+    if let Some(cache) = &cache {
+        progress::credit_parts(cache.host, question, execution.parts.saved_in_all()).await;
+        let _ = timeout(RECORD_TIMEOUT, Box::pin(announce_end(cache, &execution))).await;
     }
+    let Execution { status, took, output_error, answer, parts, tool_variables, .. } = execution;
     let kept = answer.map(drop);
     if let Err(reason) = &kept
         && reason.is_due_to_observation()
@@ -367,6 +374,19 @@ pub(crate) async fn observe_build(
         parts,
         tool_variables,
     })
+}
+
+/// Holds the end of a build that is not recorded against the answers of `evalmesh run`.
+async fn announce_end(cache: &Cache<'_>, execution: &Execution) -> Result<(), EvalError> {
+    match (&execution.answer, &execution.failed_on) {
+        _ if execution.status.success() => cache.announce_pass(None).await?,
+        (Ok(run), _) => cache.announce_failure(run.inputs.clone(), run.doubt.is_some()).await,
+        (Err(why), Some(read)) if !why.is_disturbance() && !why.is_due_to_caller() => {
+            cache.announce_unrecorded_failure(read.clone(), why).await;
+        }
+        (Err(_), _) => {}
+    }
+    Ok(())
 }
 
 /// Retracts the answers recorded for a command with the current state of its inputs, and those of

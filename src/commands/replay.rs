@@ -118,7 +118,10 @@ async fn replay_or_join<'a>(
     } else if policy == Policy::Replay {
         return Err(RunError::Missing);
     }
-    if let Some(reason) = history.why_unobservable(question.key()) {
+    // With an answer to verify, it could be observed on these files.
+    if let Some(reason) = history.why_unobservable(question.key())
+        && !(cache.is_verifying && Box::pin(cache.has_earlier_run()).await?)
+    {
         return Err(RunError::Unobservable(reason));
     }
     // Other commands than checks and jobs of `evalmesh map` may be servers that never exit.

@@ -23,8 +23,8 @@ use crate::request::{Class, Code, Engine, Program, Request, Terms};
 
 /// Limit on the signers that a [`Start`] learns of at once.
 const MAX_SIGNERS: usize = 32;
-/// For so long after a failure, each pass is signed, since the clocks may differ.
-const PASS_MARGIN_MICROS: u64 = 30_000_000;
+/// With how many of the latest failures a pass compares its inputs. Earlier ones are not replayed.
+const MAX_COMPARED: usize = 8;
 
 /// The refutations and failures that count for a caller.
 #[derive(Debug, Default)]
@@ -249,21 +249,42 @@ impl Refuted {
         news.filter(move |it| topics.contains(&it.subject.topic()))
     }
 
-    pub(crate) fn of_last_failures(&self, topic: Topic, count: usize) -> Self {
-        let failures = self.all.failures.iter().filter(|it| it.subject.topic() == topic);
-        Statements { failures: failures.take(count).copied().collect(), ..Statements::default() }
-            .into()
+    /// The failures of a topic, accepted or not, newest first.
+    fn all_failures(&self, topic: Topic) -> Vec<FailedRun> {
+        let all = self.all.failures.iter().chain(&self.all.unaccepted);
+        let mut all: Vec<_> = all.filter(|it| it.subject.topic() == topic).copied().collect();
+        all.sort_by_key(|it| std::cmp::Reverse((it.at, it.signer)));
+        // A node with a label signs each one twice.
+        all.dedup();
+        all
     }
 
-    /// Whether a failure may have come after the last statement of a pass. Others may accept both
-    /// that failure and this caller.
-    pub(crate) fn has_failure_since(&self, topic: Topic, pass: Subject) -> bool {
-        let passed_at =
-            self.all.failures.iter().find(|it| it.subject == pass).map_or(0, |it| it.at);
-        let mut all = self.all.failures.iter().chain(&self.all.unaccepted);
-        all.any(|it| {
-            it.subject.topic() == topic && passed_at < it.at.saturating_add(PASS_MARGIN_MICROS)
-        })
+    /// Those that a pass compares itself with. Others may accept both them and this caller.
+    pub(crate) fn last_failures(&self, topic: Topic) -> Vec<FailedRun> {
+        let mut all = self.all_failures(topic);
+        all.truncate(MAX_COMPARED);
+        all
+    }
+
+    /// Whether a run that has failed may no longer be among those.
+    pub(crate) fn is_displaced(&self, run: &Start, host: &Host) -> bool {
+        self.all_failures(run.topic_in(host)).get(MAX_COMPARED).is_some_and(|it| it.at >= run.at)
+    }
+
+    /// Whether a part that has failed has done so again, outside the command of these parts.
+    pub(crate) fn has_failed_again(&self, parts: &[UsedPart], host: &Host) -> bool {
+        let failed = || parts.iter().filter(|it| !it.has_passed && !it.is_compiler);
+        let mut later = failed().flat_map(|part| self.unknown_to(&part.start, host));
+        later.any(|failure| !failed().any(|part| part.start.knew(failure)))
+    }
+
+    /// What a pass has to sign, unless one has done so after the same failures. No clock decides.
+    pub(crate) fn due_from_pass(&self, topic: Topic, pass: Subject) -> Option<ListHash> {
+        let failures = self.all_failures(topic);
+        let bytes = failures.iter().flat_map(|it| [it.signer, it.at]).flat_map(u64::to_le_bytes);
+        let hash = ListHash::of_pass(Digest::of(&bytes.collect::<Vec<_>>()));
+        let is_signed = self.all.failures.iter().any(|it| it.subject == pass && it.list == hash);
+        (!failures.is_empty() && !is_signed).then_some(hash)
     }
 
     /// Whether it has a failure of any command that a run did not know of.
@@ -338,6 +359,21 @@ mod tests {
         assert!(
             ![failure(90, 91), failure(1, 90), failure(200, 90)].iter().any(|it| start.knew(it))
         );
+    }
+
+    #[test]
+    fn a_pass_is_signed_once_after_each_failure_whatever_the_dates_are() {
+        let subject = Subject::of_answer(ContentId::of(b"test"));
+        let pass = Subject::in_state(subject.topic().of_passes(), Digest::of(b""));
+        let mut refuted = Refuted::default();
+        for signer in 0..2 {
+            assert_eq!(refuted.due_from_pass(subject.topic(), pass), None);
+            let failure = FailedRun { subject, list: ListHash::default(), signer, at: 1 };
+            refuted.all.unaccepted.push(failure);
+            let list = refuted.due_from_pass(subject.topic(), pass).unwrap();
+            assert!(!list.names_list());
+            refuted.all.failures.push(FailedRun { subject: pass, list, signer, at: u64::MAX });
+        }
     }
 
     #[test]

@@ -39,7 +39,7 @@ impl Node {
         let failures = new.filter_map(Refutation::of).filter(|it| {
             it.finding == Finding::Failed
                 && it.at >= earliest
-                && it.list() != ListHash::default()
+                && it.list().names_list()
                 && (it.of_anybody || label.is_none_or(|label| it.has_label(label)))
         });
         failures.map(|it| it.list()).collect()

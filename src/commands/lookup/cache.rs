@@ -319,6 +319,8 @@ impl<'a> Cache<'a> {
     /// Finds the states of all lists that were not tried yet.
     pub(crate) async fn find_all_states(&mut self) -> Result<(), EvalError> {
         while self.next_state().await?.is_some() {}
+        // After the run, only their dates could tell which of these came before it.
+        self.start.learn(&failures::of_nested(self.host, self.fingerprints.keys()).await?);
         Ok(())
     }
 
@@ -355,10 +357,12 @@ impl<'a> Cache<'a> {
         let Answer { mut reply, inputs, for_replay, doubt, unfit, .. } = answer;
         self.start.learn_earlier(&failures::of_nested(self.host, inputs.keys()).await?);
         self.note_outputs(&inputs);
-        Manifest::set_start(&mut reply, self.start.clone());
         if !reply.status.is_ok() {
-            tokio::join!(biased; self.announce_failure(inputs.clone()), self.reload_bucket_index());
+            let announce = self.announce_failure(inputs.clone(), doubt.is_some());
+            tokio::join!(biased; announce, self.reload_bucket_index());
+            self.start = self.start_after_failure().await?;
         }
+        Manifest::set_start(&mut reply, self.start.clone());
         if self.has_read_an_edit(&inputs) {
             self.states.clear();
         }

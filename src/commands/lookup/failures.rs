@@ -197,7 +197,7 @@ impl<'a> Comparison<'a> {
         Self { host, dirs, refuted, has_timed_out: false }
     }
 
-    /// Why a pass with these inputs must not be used. `found` has their fingerprints.
+    /// Why a run with these inputs must not be used. `found` has their fingerprints.
     pub(crate) async fn objection(
         &mut self,
         pass: &Start,
@@ -215,6 +215,26 @@ impl<'a> Comparison<'a> {
             .filter_map(|it| Some((it.clone(), found.get(it)?.fingerprint())))
             .collect();
         Ok(self.compare(pass, &read, environment).await?.or(of_nested))
+    }
+
+    /// Whether a pass is known to have other inputs than each of the last failures.
+    pub(super) async fn differs_from_last(
+        &mut self,
+        pass: &Start,
+        inputs: &Inputs,
+        environment: Environment<'_>,
+    ) -> Result<bool, EvalError> {
+        let read: List = inputs.iter().map(|(it, sum)| (it.clone(), sum.fingerprint())).collect();
+        let (host, read) = (self.host, PassInputs::new(&read));
+        for failure in self.refuted.last_failures(pass.topic_in(host)) {
+            let Some(list) = self.fetch_list(host, failure.list, false).await? else {
+                return Ok(false);
+            };
+            if !self.differs(&failure, list, &read, environment).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Whether a part that has passed within a cached command may have failed since.

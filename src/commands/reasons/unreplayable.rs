@@ -13,6 +13,8 @@ pub(crate) enum Unreplayable {
     RefutedPart,
     #[error("it was made from a failure, and that command has since passed or was forgotten")]
     PassedSince,
+    #[error("it has failed again since its failure was cached, perhaps in another way")]
+    FailedAgain,
     #[error("it was made with a part from a node that is not accepted")]
     ForeignPart,
     #[error("it was made with a part that has been retracted")]

@@ -301,7 +301,7 @@ impl Manifest {
         }
     }
 
-    /// The files of one run that another, which has just ended, lacks or has with other contents.
+    /// The files in which one run differs from another, which has just ended.
     pub(crate) fn differing_files(one: &Reply, other: &Reply, dirs: &BaseDirs) -> Vec<PathBuf> {
         let Some(((one, one_data), (other, other_data))) =
             Self::with_data(one).zip(Self::with_data(other))
@@ -309,10 +309,11 @@ impl Manifest {
             return Vec::new();
         };
         let others: HashMap<_, _> = other.changes.iter().map(|it| (&it.name, it)).collect();
+        let is_file = |it: &Change| matches!(it.entry, Entry::File(_) | Entry::Symlink(_));
         let differs = |change: &&Change| {
             let Some(other) = others.get(&change.name) else {
                 // A build skips what is up to date.
-                return matches!(change.entry, Entry::File(_)) && !dirs.path(&change.name).exists();
+                return is_file(change) && dirs.path(&change.name).symlink_metadata().is_err();
             };
             match (&change.entry, &other.entry) {
                 // Their fingerprints cover the paths of their checkouts.
@@ -323,7 +324,9 @@ impl Manifest {
             }
         };
         let name = |change: &Change| String::from_utf8_lossy(&change.name).into_owned().into();
-        one.changes.iter().filter(differs).map(name).collect()
+        let known: HashSet<_> = one.changes.iter().map(|it| &it.name).collect();
+        let added = other.changes.iter().filter(|it| is_file(it) && !known.contains(&it.name));
+        one.changes.iter().filter(differs).chain(added).map(name).collect()
     }
 
     /// Plans the restoration of the files.

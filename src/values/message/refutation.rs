@@ -99,8 +99,20 @@ impl Subject {
 pub(crate) struct ListHash(pub(crate) [u8; 20]);
 
 impl ListHash {
+    const NO_LIST: [u8; 4] = [0; 4];
+
     pub(crate) fn of(list: Digest) -> Self {
         Self(padded(list.as_bytes()))
+    }
+
+    /// What a pass signs in place of a list: a hash of the failures that it follows.
+    pub(crate) fn of_pass(failures: Digest) -> Self {
+        Self(padded(&[&Self::NO_LIST[..], failures.as_bytes()].concat()))
+    }
+
+    /// Whether a list with this hash may exist.
+    pub(crate) fn names_list(self) -> bool {
+        !self.0.starts_with(&Self::NO_LIST)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Refutations and labels. The test of each project ends as a file says that is no input, as bad
 //! memory or a poisoned toolchain would be none.
 
+mod cached_failures;
 mod failures;
 mod forgetting;
 mod nested;

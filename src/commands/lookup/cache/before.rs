@@ -6,7 +6,11 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime};
 
 use super::{Cache, Fingerprints, Outputs, State};
+use crate::client::Host;
 use crate::commands::key::input::{Input, Inputs, Kind, is_absent};
+use crate::commands::key::question::Question;
+use crate::commands::lookup::nested;
+use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::refuted::{Start, UsedPart};
 use crate::message::ListHash;
@@ -34,7 +38,18 @@ impl Before {
     }
 }
 
-impl Cache<'_> {
+impl<'a> Cache<'a> {
+    /// For a run that begins now, and only tells how it has ended.
+    pub(crate) fn without_lookup(host: &'a Host, question: &'a Question) -> Self {
+        let start = Start::new(nested::topic(question.key_of_failures()), host.now());
+        Self { start, ..Self::new(host, question) }
+    }
+
+    /// Whether the lookup's states have a run to compare with.
+    pub(crate) async fn has_earlier_run(&self) -> Result<bool, EvalError> {
+        Ok(!self.verdicts_in(&self.states).await?.is_empty())
+    }
+
     pub(crate) fn suspend(self) -> Before {
         let was_refuted = self.was_refuted();
         let Self { states, fingerprints, outputs, looked_up_at, start, bucket, .. } = self;

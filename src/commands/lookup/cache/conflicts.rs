@@ -122,7 +122,7 @@ impl Cache<'_> {
     pub(crate) async fn as_failed_part(&self) -> Result<UsedPart, EvalError> {
         let topic = self.topic()?;
         let earlier = self.host.refuted(vec![topic]).await?.flaky_times(topic).collect();
-        let start = self.start.clone();
+        let start = self.start_after_failure().await?;
         Ok(UsedPart { failed_topic: Some(topic), start, earlier, ..UsedPart::default() })
     }
 
@@ -169,11 +169,10 @@ impl Cache<'_> {
             if self.view.is_some() { Environment::Unknown } else { Environment::of(self.question) };
         let inputs = self.latest.as_ref().map_or(&[][..], |(_, inputs)| inputs);
         // This comes first, since only its reasons make all parts run.
-        if has_passed
-            && let Some(reason) =
-                comparison.objection(start, inputs, &self.fingerprints, environment).await?
-        {
-            return Ok(Some(reason));
+        let of_failures =
+            comparison.objection(start, inputs, &self.fingerprints, environment).await?;
+        if has_passed && of_failures.is_some() {
+            return Ok(of_failures);
         }
         if starts().any(|it| refuted.may_have_dropped(it)) {
             return Ok(Some(Unreplayable::BeyondHorizon));
@@ -192,6 +191,14 @@ impl Cache<'_> {
         }
         if parts.iter().any(|part| refuted.has_part(part)) {
             return Ok(Some(Unreplayable::RefutedPart));
+        }
+        // A statement does not say how a run has failed.
+        if !has_passed
+            && (of_failures.is_some()
+                || refuted.is_displaced(start, self.host)
+                || refuted.has_failed_again(parts, self.host))
+        {
+            return Ok(Some(Unreplayable::FailedAgain));
         }
         if !self.host.accepts_all(parts).await? {
             return Ok(Some(Unreplayable::ForeignPart));
@@ -213,7 +220,9 @@ impl Cache<'_> {
 
     /// Tells the fleet that the command has failed with these inputs. A compiler's failures are too
     /// many, as in `configure`, and the command around it tells of its own.
-    pub(crate) async fn announce_failure(&self, inputs: Inputs) {
+    pub(crate) async fn announce_failure(&self, mut inputs: Inputs, is_in_doubt: bool) {
+        // Stamps keep it from all other checkouts. Any run has those of huge files.
+        inputs.retain(|input, _| is_in_doubt || input.kind != Kind::Stamp);
         self.announce_failure_of(&self.start, inputs).await;
     }
 
@@ -243,7 +252,7 @@ impl Cache<'_> {
         let variables = self.fingerprints.iter().filter(|(input, _)| input.kind == Kind::Variable);
         read.extend(variables.map(|(input, fingerprint)| (input.clone(), *fingerprint)));
         failures::remove_secrets(&mut read, self.question);
-        self.announce_failure(read).await;
+        self.announce_failure(read, false).await;
     }
 
     /// Succeeds if a run's reply may be recorded. `own` has the states of its verdict and answer.
@@ -299,7 +308,9 @@ impl Cache<'_> {
         self.reload(&states).await?;
         if reason.leaves_status_valid() && (inputs.is_some() || !self.may_have_read_an_edit()) {
             let earlier = self.compare(&states, &reply).await?;
-            if self.refute_if_due(&states, &[], &earlier, &reply, inputs).await? {
+            let note = "evalmesh: the output of this run was not recorded\n";
+            let report = Reply { status: reply.status, ..Reply::ok(note) };
+            if self.refute_if_due(&states, &[], &earlier, &report, inputs).await? {
                 return Ok(true);
             }
         }

@@ -16,13 +16,10 @@ use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::input_of_failures;
 use crate::error::EvalError;
 use crate::id::Digest;
-use crate::memo::refuted::{Refuted, Start};
-use crate::message::{ListHash, Subject};
+use crate::memo::refuted::Start;
+use crate::message::Subject;
 use crate::node::control::calls;
 use crate::node::refutations::OPEN_FOR;
-
-/// With how many of the latest failures a pass compares its inputs.
-const MAX_COMPARED: usize = 4;
 
 impl Cache<'_> {
     /// `recorded` has the inputs of a pass that was compared with the entries of its key.
@@ -32,22 +29,21 @@ impl Cache<'_> {
         }
         let topic = self.start.topic_in(self.host);
         let refuted = self.host.refuted(self.start.all_topics(self.host).collect()).await?;
-        // The holder of a failure with its inputs may be away.
-        let is_compared = match recorded {
-            Some(inputs) => {
-                let recent = refuted.of_last_failures(topic, MAX_COMPARED);
-                self.objection_to(inputs, &recent, &Start::new(self.start.topic, u64::MAX)).await?
-                    != Some(Unreplayable::Failed)
+        let for_any_key = Subject::in_state(topic.of_passes(), Digest::of(b"any key"));
+        if refuted.due_from_pass(topic, for_any_key).is_none() {
+            return Ok(());
+        }
+        // The holder of a failure with its inputs may be away, or not accepted.
+        let mut subject = for_any_key;
+        if let Some(inputs) = recorded {
+            let mut comparison = Comparison::new(self.host, &self.question.dirs, &refuted);
+            let environment = Environment::of(self.question);
+            if Box::pin(comparison.differs_from_last(&self.start, inputs, environment)).await? {
+                subject = self.subject_of_passes()?;
             }
-            None => false,
-        };
-        let subject = if is_compared {
-            self.subject_of_passes()?
-        } else {
-            Subject::in_state(topic.of_passes(), Digest::of(b"any key"))
-        };
-        if refuted.has_failure_since(topic, subject) {
-            self.host.call_if_known(calls::fail(subject, ListHash::default())).await?;
+        }
+        if let Some(failures) = refuted.due_from_pass(topic, subject) {
+            self.host.call_if_known(calls::fail(subject, failures)).await?;
         }
         Ok(())
     }
@@ -82,22 +78,21 @@ impl Cache<'_> {
 
     /// Fails if such a failure has the inputs of this pass, or is of a run within it.
     pub(super) async fn check_other_keys(&self, inputs: &Inputs) -> Result<(), Unrecordable> {
-        match self.objection_to(inputs, &self.refuted, &self.start.knowing_all()).await? {
+        let list: Vec<_> = inputs.keys().cloned().collect();
+        let (found, start) = (inputs.clone().into_iter().collect(), self.start.knowing_all());
+        let mut comparison = Comparison::new(self.host, &self.question.dirs, &self.refuted);
+        let environment = Environment::of(self.question);
+        match Box::pin(comparison.objection(&start, &list, &found, environment)).await? {
             Some(Unreplayable::Failed) => Err(Unrecordable::Flaky),
             Some(Unreplayable::FailedPart) => Err(Unrecordable::FlakyPart),
             _ => Ok(()),
         }
     }
 
-    async fn objection_to(
-        &self,
-        inputs: &Inputs,
-        refuted: &Refuted,
-        start: &Start,
-    ) -> Result<Option<Unreplayable>, EvalError> {
-        let list: Vec<_> = inputs.keys().cloned().collect();
-        let found = inputs.clone().into_iter().collect();
-        let mut comparison = Comparison::new(self.host, &self.question.dirs, refuted);
-        Box::pin(comparison.objection(start, &list, &found, Environment::of(self.question))).await
+    /// The start of a run that has signed its failure, which must not count against itself.
+    pub(super) async fn start_after_failure(&self) -> Result<Start, EvalError> {
+        let mut start = self.start.clone();
+        start.learn(&self.host.refuted(vec![start.topic_in(self.host)]).await?);
+        Ok(start)
     }
 }

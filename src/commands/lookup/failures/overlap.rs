@@ -60,7 +60,7 @@ impl<'a> PassInputs<'a> {
                 }
                 _ => Overlap::Unrelated,
             },
-            // A run has these only if its files are of unknown origin.
+            // A failure signs these only if its files are of unknown origin.
             Kind::Stamp => Overlap::Present(None),
             _ => Overlap::Unrelated,
         }

@@ -262,3 +262,14 @@ fn a_file_that_a_run_adds_to_a_directory_that_it_lists_is_no_edit() {
     let ended = machine.behaves("ls logs; echo > logs/crash; exit 1").test(&["--fresh"]);
     assert!(ended.told.contains("ended differently"), "{ended:?}");
 }
+
+#[test]
+fn a_huge_file_that_only_the_failure_has_examined_does_not_excuse_it() {
+    let machine = Machine::new("");
+    let huge = machine.path("project/huge");
+    assert!(machine.behaves("true").run(&SUITE).is_cached());
+    fs::File::create(&huge).and_then(|it| it.set_len(600 << 20)).expect("made");
+    assert_eq!(machine.behaves("du huge; exit 1").test(&[]).code, 1);
+    fs::remove_file(huge).expect("removed");
+    assert!(!machine.has_passed(&SUITE));
+}

@@ -4,7 +4,7 @@ use super::*;
 
 impl Machine {
     /// Runs a command with another kind of standard input than usual.
-    fn run_on_other_streams(&self, options: &[&str], line: &[&str]) -> String {
+    pub(super) fn run_on_other_streams(&self, options: &[&str], line: &[&str]) -> String {
         let input = fs::File::create(self.path("empty")).expect("made");
         let mut command = self.home.command(&[&["run"], options, line].concat());
         let output = command.stdin(input).current_dir(self.path("project")).output();

@@ -97,3 +97,12 @@ fn a_log_in_a_directory_that_only_the_pass_has_listed_is_no_edit() {
     let ended = machine.behaves("test -d logs; echo > logs/crash; exit 1").test(&["--fresh"]);
     assert!(ended.told.contains("ended differently"), "{ended:?}");
 }
+
+#[test]
+fn verify_names_a_missing_symlink_and_an_added_file() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("ln -s source link").test(&[]).is_cached());
+    fs::remove_file(machine.path("project/link")).expect("removed");
+    let ended = machine.behaves("echo > added").test(&["--verify", "100"]);
+    assert!(ended.told.contains("added, link"), "{ended:?}");
+}
