@@ -13,11 +13,12 @@ use super::progress::Progress;
 use super::reasons::unrecordable::Unrecordable;
 use super::record::answer::Answer;
 use super::timer::Timer;
+use super::watcher::Watcher;
 use super::watcher::declared;
 use super::watcher::interference::{Mark, Writes};
-use super::watcher::{Observed, Watcher};
 use super::workspace::history::History;
 use super::{FILE_CLOCK_LAG, crash_status, wall_clock as now};
+use crate::memo::refuted::Supplier;
 use crate::observe;
 
 /// A run that has ended.
@@ -96,13 +97,15 @@ pub(super) fn execute(
             None => code.clone().and(Err(Unrecordable::NotObserved)),
         };
         let mut observed = match observed {
-            Ok(observed) => Observed { parts: used_parts, ..observed },
+            Ok(observed) => observed,
             Err(reason) => return Err(code.err().unwrap_or(reason)),
         };
         let outputs = std::mem::take(&mut observed.outputs);
         if let Err(reason) = writes.check(Mark::default(), end, &outputs) {
             return Err(code.err().unwrap_or(reason));
         }
+        observed.parts.extend(used_parts);
+        observed.generated.suppliers = Supplier::of(&observed.parts);
         history.add_origins(&observed.generated);
         let run = run.start - FILE_CLOCK_LAG..run.end;
         let mut answer = Answer::new(question, code?, &run, cost, output, observed)?;

@@ -175,9 +175,13 @@ async fn replay(
 ) -> Result<Option<Outcome>, RunError> {
     cache.begin_nearby(first).await?;
     while let Some((id, reply)) = cache.next_answer().await? {
-        let (Some(manifest), Status::Exit(code)) = (Manifest::of(&reply), reply.status) else {
+        let (Some(mut manifest), Status::Exit(code)) = (Manifest::of(&reply), reply.status) else {
             continue;
         };
+        if manifest.has_built_files() {
+            let Some(record) = cache.host.record_of(id).await? else { continue };
+            manifest.parts.push(cache.host.supplier_of(&record).await?.into_part());
+        }
         let plan = match manifest.plan(cache.question, history) {
             Ok(plan) => plan,
             Err(reason) => {

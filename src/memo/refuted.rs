@@ -160,7 +160,34 @@ pub(crate) struct UsedPart {
     pub(crate) earlier: Vec<u64>,
     /// These two are `None` if it ran within the command.
     pub(crate) made_at: Option<u64>,
-    pub(crate) replayed_from: Option<Producer>,
+    pub(crate) replayed_from: Option<Supplier>,
+}
+
+/// The producer of an answer that a run has used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Supplier {
+    producer: Producer,
+    /// The founder of the fleet, outside of which nobody knows whether it was expelled. `None` if
+    /// the run was on the producer itself.
+    fleet: Option<NodeId>,
+}
+
+impl Supplier {
+    /// The other nodes that these parts have come from.
+    pub(crate) fn of(parts: &[UsedPart]) -> BTreeSet<Self> {
+        parts.iter().filter_map(|part| part.replayed_from).filter(|it| it.fleet.is_some()).collect()
+    }
+
+    /// Stands for the generated files that earlier runs have restored from this node.
+    pub(crate) fn into_part(self) -> UsedPart {
+        UsedPart {
+            has_passed: true,
+            is_compiler: true,
+            start: Start::new(Topic::default(), u64::MAX),
+            replayed_from: Some(self),
+            ..UsedPart::default()
+        }
+    }
 }
 
 impl Host {
@@ -170,9 +197,23 @@ impl Host {
         Ok(Refuted::from(found.unwrap_or_default()))
     }
 
+    pub(crate) async fn supplier_of(&self, record: &Record) -> Result<Supplier, EvalError> {
+        let producer = Producer { node: record.producer, tenure: record.tenure() };
+        let fleet = self.call_if_known(calls::founder(Some(producer.node))).await?.flatten();
+        Ok(Supplier { producer, fleet })
+    }
+
     /// Whether this caller would have used these parts too.
     pub(crate) async fn accepts_all(&self, parts: &[UsedPart]) -> Result<bool, EvalError> {
-        let producers: BTreeSet<_> = parts.iter().filter_map(|part| part.replayed_from).collect();
+        let others = Supplier::of(parts);
+        if !others.is_empty() {
+            let fleet = self.call_if_known(calls::founder(None)).await?.flatten();
+            if others.iter().any(|it| it.fleet != fleet) {
+                return Ok(false);
+            }
+        }
+        let producers: BTreeSet<_> =
+            parts.iter().filter_map(|part| Some(part.replayed_from?.producer)).collect();
         if producers.is_empty() {
             return Ok(true);
         }

@@ -59,6 +59,10 @@ pub(crate) enum TrustCall {
     HasRetraction(ContentId),
     /// When the accepted record was made. The record itself may list thousands of inputs.
     AcceptedTime(ContentId, Option<Accept>),
+    /// The founder of the node's fleet, if it has one and is not the node with this id.
+    Founder {
+        unless: Option<NodeId>,
+    },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +81,7 @@ pub(crate) enum TrustResponse {
     AnyRetracted(bool),
     Setting(Accept),
     Time(Option<AnswerTime>),
+    Founder(Option<NodeId>),
 }
 
 /// The digest of a record's answer, with [`Record::made_at`].
@@ -142,6 +147,9 @@ impl Node {
                 let has = self.run_blocking(move || Ok(node.cassette().has_signed_retraction(id)));
                 TrustResponse::AnyRetracted(has.await?)
             }
+            TrustCall::Founder { unless } => {
+                TrustResponse::Founder(self.founder().filter(|_| unless != Some(self.id())))
+            }
             TrustCall::Setting => TrustResponse::Setting(self.inner.accept.clone()),
             TrustCall::Reported => TrustResponse::Disagreements(self.disagreements().await?),
             TrustCall::Refute(findings) => {
@@ -185,6 +193,11 @@ impl Node {
 
     pub(super) fn refutations(&self, topics: &[Topic], accept: &Accept) -> Vec<Disagreement> {
         self.cassette().refutations(Some(topics), self.unix_micros()).counting_for(accept)
+    }
+
+    fn founder(&self) -> Option<NodeId> {
+        let founder = self.cassette().trust()?.members.founder();
+        (founder != self.id() || self.inner.fleet.read().is_some()).then_some(founder)
     }
 
     fn unknown_labels(&self, accept: &Accept) -> Vec<Label> {

@@ -292,6 +292,7 @@ impl<'a> Cache<'a> {
                 if self.question.part.is_some() {
                     let Some(record) = self.host.record_of(entry.id).await? else { continue };
                     let mut part = self.as_part(state, &reply, Some(&record))?;
+                    part.replayed_from = Some(self.host.supplier_of(&record).await?);
                     // It was held against the accepted failures, but not against the others.
                     part.start = start;
                     part.start.learn(&self.refuted);
@@ -363,6 +364,11 @@ impl<'a> Cache<'a> {
             self.start = self.start_after_failure().await?;
         }
         Manifest::set_start(&mut reply, self.start.clone());
+        if !self.question.is_compiler()
+            && !self.host.accepts_all(&Manifest::parts_of(&reply)).await?
+        {
+            return Err(Unrecordable::ForeignFiles);
+        }
         if self.has_read_an_edit(&inputs) {
             self.states.clear();
         }

@@ -138,7 +138,7 @@ impl Running {
             {
                 return Err(Unrecordable::NoPart(NoPart::OwnFiles));
             }
-            observed.parts = parts;
+            observed.parts.extend(parts);
             let outputs = std::mem::take(&mut observed.outputs);
             let mut answer = Answer::new(question, code, &run, cost, output, observed)?;
             writes.check(began, ended, &outputs)?;

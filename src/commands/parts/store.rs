@@ -198,9 +198,8 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
             done.not_kept = stored.err().map(Into::into);
         }
         Ending::Failed(Failure { status, reason, inputs, read }) => {
-            let is_in_doubt = matches!(reason, Unrecordable::InDoubt(_));
             match &inputs {
-                Some(inputs) => cache.announce_failure(inputs.clone(), is_in_doubt).await,
+                Some(inputs) => cache.announce_failure(inputs.clone(), false).await,
                 // A script may have ended a test that hung.
                 None if reason.is_due_to_caller() && reason != Unrecordable::Signal => {}
                 None => cache.announce_unrecorded_failure(read, &reason).await,

@@ -79,6 +79,8 @@ pub(crate) enum Unrecordable {
     Unwritable,
     /// One of its parts is flaky, so its own result may be luck.
     FlakyPart,
+    /// It used generated files that came from a node which is not accepted any more.
+    ForeignFiles,
     /// The node could not record it.
     Node(String),
 }
@@ -147,6 +149,7 @@ impl Unrecordable {
             Self::Untracked(Untracked::InterruptedCall) => {
                 " (so this result may be wrong; run it again)"
             }
+            Self::ForeignFiles => " (clean and build again)",
             Self::Unwatched => " (raise the limits in /proc/sys/fs/inotify)",
             Self::Secret(_) => " (`without_variables` in evalmesh.toml withholds a variable)",
             _ => "",
@@ -199,6 +202,7 @@ impl fmt::Display for Unrecordable {
             }
             Self::Unwritable => write!(f, "it failed where its files cannot be written"),
             Self::FlakyPart => write!(f, "one of its parts is flaky; see `evalmesh flaky`"),
+            Self::ForeignFiles => write!(f, "its build has files from a node that is not accepted"),
             Self::Flaky => write!(f, "it ended differently before, with the same files"),
             Self::Node(reason) => write!(f, "{reason}"),
         }

@@ -33,7 +33,7 @@ use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
 use crate::id::Digest;
-use crate::memo::refuted::{Start, UsedPart};
+use crate::memo::refuted::{Start, Supplier, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::observe;
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
@@ -425,6 +425,11 @@ impl Manifest {
         self.changes.iter().map(|change| (&change.name, change.after))
     }
 
+    /// Whether it restores files that a build tool will take for up to date.
+    pub(crate) fn has_built_files(&self) -> bool {
+        !self.recipes.recipes.is_empty()
+    }
+
     /// The directories whose paths the command printed.
     pub(crate) fn printed_locations(&self) -> impl Iterator<Item = Location> {
         self.pieces.iter().filter_map(|piece| piece.location)
@@ -457,7 +462,8 @@ impl Manifest {
         let files = plan.files.iter().filter_map(|(path, file)| Some((path.clone(), file.origin?)));
         let env = Arc::new(Environment::new(&question.env, &question.argv, &question.dirs));
         let environments = vec![env; self.recipes.recipes.len()];
-        Generated { files: files.collect(), recipes: self.recipes.clone(), environments }
+        let suppliers = Supplier::of(&self.parts);
+        Generated { files: files.collect(), recipes: self.recipes.clone(), environments, suppliers }
     }
 }
 

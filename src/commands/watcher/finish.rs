@@ -221,7 +221,7 @@ impl Watcher<'_> {
             found_times: self.found_times(),
             last_run_files: self.files_about_last_run(&written),
             generated: self.generated(written, &listings),
-            parts: Vec::new(),
+            parts: self.earlier_parts(),
         })
     }
 

@@ -176,14 +176,14 @@ impl History {
     }
 
     pub(crate) fn origins(&self) -> Origins {
-        self.read("origins 3")
+        self.read("origins 4")
     }
 
     pub(crate) fn add_origins(&self, generated: &Generated) {
         if !generated.files.is_empty() {
             let mut origins = self.origins();
             origins.add(generated);
-            let _ = self.write("origins 3", &origins);
+            let _ = self.write("origins 4", &origins);
         }
     }
 

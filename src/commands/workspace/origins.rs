@@ -7,7 +7,7 @@
 //! Invariant: an origin is valid only while its file has the same inode, size and modification
 //! time. Losing origins costs sharing, but causes no wrong answer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use super::environment::Environment;
 use crate::commands::key::input::Input;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
+use crate::memo::refuted::Supplier;
 
 /// Limit on the files with an origin. Exceeding it forgets the older ones.
 const MAX_FILES: usize = 500_000;
@@ -59,6 +60,8 @@ pub(crate) struct Generated {
     pub(crate) recipes: Recipes,
     /// For each recipe, the variables with which its tool ran.
     pub(crate) environments: Vec<Arc<Environment>>,
+    /// The other nodes whose answers have gone into them.
+    pub(crate) suppliers: BTreeSet<Supplier>,
 }
 
 /// The generated files of one workspace.
@@ -69,6 +72,8 @@ pub(crate) struct Origins {
     /// For each recipe, an index into `environments`. Most recipes share a few of them.
     environment_of: Vec<u32>,
     environments: Vec<Environment>,
+    /// By tool. They count for all its files, until none of the earlier ones is left.
+    suppliers: BTreeMap<String, BTreeSet<Supplier>>,
 }
 
 impl Recipes {
@@ -149,6 +154,19 @@ impl Origins {
         self.environments.get(*self.environment_of.get(recipe as usize)? as usize)
     }
 
+    /// The other nodes whose answers may have gone into files with these origins.
+    pub(crate) fn suppliers(&self, origins: impl Iterator<Item = Origin>) -> BTreeSet<Supplier> {
+        if self.suppliers.is_empty() {
+            return BTreeSet::new();
+        }
+        let tool = |origin| match origin {
+            Origin::Built(recipe) => self.recipes.recipes.get(recipe as usize).map(|it| &it.tool),
+            Origin::Written => None,
+        };
+        let tools: BTreeSet<_> = origins.filter_map(tool).collect();
+        tools.into_iter().filter_map(|it| self.suppliers.get(it)).flatten().copied().collect()
+    }
+
     /// Adds the files of a run, and drops the files and recipes that are outdated.
     pub(crate) fn add(&mut self, new: &Generated) {
         let mut old = std::mem::take(self);
@@ -163,6 +181,13 @@ impl Origins {
         let old_files = std::mem::take(&mut old.files);
         let mut builder = RecipesBuilder::default();
         self.insert(old_files, &old.recipes, &|recipe| old.environment(recipe), &mut builder);
+        self.suppliers = old.suppliers;
+        self.suppliers.retain(|tool, _| builder.built.recipes.iter().any(|it| it.tool == *tool));
+        if !new.suppliers.is_empty() {
+            for tool in new.recipes.recipes.iter().map(|it| &it.tool).collect::<BTreeSet<_>>() {
+                self.suppliers.entry(tool.clone()).or_default().extend(&new.suppliers);
+            }
+        }
         let of_new = |recipe: u32| new.environments.get(recipe as usize).map(|it| &**it);
         self.insert(new_files, &new.recipes, &of_new, &mut builder);
         self.recipes = builder.built;

@@ -273,6 +273,10 @@ pub(crate) fn usable_labels() -> Typed<Vec<Option<Label>>> {
     trust!(TrustCall::UsableLabels, TrustResponse::UsableLabels(labels) => labels)
 }
 
+pub(crate) fn founder(unless: Option<NodeId>) -> Typed<Option<NodeId>> {
+    trust!(TrustCall::Founder { unless }, TrustResponse::Founder(founder) => founder)
+}
+
 pub(crate) fn labels() -> Typed<OwnLabels> {
     trust!(TrustCall::Labels, TrustResponse::Labels(labels) => labels)
 }

@@ -34,7 +34,7 @@ use crate::node::driver::Driver;
 use crate::node::peer_streams::{PeerEvents, PeerStreams};
 use crate::node::status::AbsentNode;
 use crate::node::{FleetError, Invitation, Node, WORKSPACES_DIR, random, spawn, unix_micros};
-use crate::request::Label;
+use crate::request::{Label, Tenure};
 
 const CONNECT_POLL: Duration = Duration::from_millis(5);
 const MAX_CONNECT_POLLS: u32 = 400;
@@ -166,7 +166,7 @@ impl Node {
                     fleet.grants.extend(grants);
                     fleet.labels = labels;
                     let members = Arc::new(fleet.members(me));
-                    node.prepare_for_label(members.own_label(me))?;
+                    node.prepare_for_label(members.own_tenure(me))?;
                     *stored = Some(Fleet { secret, ..fleet });
                     Ok((members, inviter_address))
                 };
@@ -197,8 +197,9 @@ impl Node {
 
     /// Files in workspaces may have been restored from any member's answers. A node that gets a
     /// label forgets how they were made, so that nothing that is built on them is shared. Blocks.
-    fn prepare_for_label(&self, label: Option<Label>) -> Result<(), FleetError> {
-        let is_new = label.is_some() && label != self.cassette().own_label();
+    fn prepare_for_label(&self, tenure: Option<Tenure>) -> Result<(), FleetError> {
+        let present = self.cassette().trust().and_then(|it| it.members.own_tenure(it.me));
+        let is_new = tenure.is_some() && tenure != present;
         let Some(data_dir) = self.inner.data_dir.as_ref().filter(|_| is_new) else { return Ok(()) };
         match std::fs::remove_dir_all(data_dir.join(WORKSPACES_DIR)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

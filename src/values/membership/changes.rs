@@ -24,6 +24,7 @@ impl Members {
         let mut grants = vec![revocation];
         if me == self.founder {
             grants.extend(self.adopt(signer, node, &[Kind::Banned]));
+            grants.extend(self.end_labels_by(signer, node));
         } else if self.is_administrator(me) {
             // Any number that no other ban of this node has.
             let hash = blake3::hash(revocation.signature.as_bytes());
@@ -65,15 +66,19 @@ impl Members {
     pub(crate) fn demote(&self, founder: &dyn Signer, node: NodeId) -> Vec<Grant> {
         let mut grants = self.adopt(founder, node, &[Kind::Banned, Kind::Readmitted]);
         grants.push(self.sign(founder, node, Some(Role::Member)));
-        // The labels that it gave end, which must still be known when their members have gone.
-        let guests = self.label_grants().filter(|it| it.by == node).take(MAX_ADOPTED);
-        let notes = guests.map(|it| Note::new(Kind::Dropped, 0, it.node));
-        grants.extend(notes.map(|note| self.sign_note(founder, note, FINAL)));
+        grants.extend(self.end_labels_by(founder, node));
         // A bucket key is nothing but its label, and another promotion must not bring it back.
         for key in self.label_grants().filter(|it| it.by == node && self.is_bucket_key(it.node)) {
             grants.push(self.sign(founder, key.node, None));
         }
         grants
+    }
+
+    /// Ends the labels that a node gave. That must still be known when their members have gone.
+    fn end_labels_by(&self, founder: &dyn Signer, node: NodeId) -> Vec<Grant> {
+        let labels = self.label_grants().filter(|it| it.by == node).take(MAX_ADOPTED);
+        let notes = labels.flat_map(|it| [it.end(), Note::new(Kind::Dropped, 0, it.node)]);
+        notes.map(|note| self.sign_note(founder, note, FINAL)).collect()
     }
 
     /// Says that the signer has left.

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::notes::{Kind, Note};
 use super::{ForgedGrant, Grant, Members, Role};
 use crate::id::{Digest, NodeId};
 use crate::identity::{Signature, Signer, Verifier};
@@ -41,6 +42,11 @@ impl LabelGrant {
         let numbers = [self.grant_version, self.number, self.term].map(u32::to_le_bytes);
         let ids = [founder, self.by, self.node].map(|id| *id.as_bytes());
         [CONTEXT, ids.as_flattened(), self.label.as_bytes(), numbers.as_flattened()].concat()
+    }
+
+    /// What the founder signs so that no later promotion of its signer brings it back.
+    pub(super) fn end(&self) -> Note {
+        Note::new(Kind::Dropped, self.term, self.node)
     }
 
     fn precedence(&self) -> impl Ord + use<> {
@@ -181,6 +187,7 @@ impl Members {
         let grant = self.current_grant(label.by, label.node, Role::Member);
         self.is_administrator(label.by)
             && self.is_member(label.node)
+            && self.noted(self.founder, label.end()).is_none()
             && grant.is_some_and(|grant| grant.version == label.grant_version)
     }
 }
@@ -263,5 +270,7 @@ mod tests {
         members.merge(runner, members.demote(&founder, member.node()));
         assert_eq!(members.label(runner), None);
         assert!(!members.is_source(runner, &Accept::Members, founder.node()));
+        members.merge(runner, members.promote(&founder, member.node()));
+        assert_eq!(members.label(runner), None);
     }
 }

@@ -21,7 +21,7 @@ use crate::memo::refuted::{self, Start, UsedPart};
 use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::Findings;
-use crate::node::trust::{PartAnswer, Producer};
+use crate::node::trust::PartAnswer;
 use crate::record::{Evaluated, Record, Trace};
 use crate::reply::{Reply, Status};
 use crate::request::Terms;
@@ -113,7 +113,7 @@ impl Cache<'_> {
             failed_topic: None,
             start: self.start.clone(),
             earlier: self.refuted.times_of(subject).collect(),
-            replayed_from: replayed.map(|it| Producer { node: it.producer, tenure: it.tenure() }),
+            replayed_from: None,
             made_at: replayed.map(Record::made_at),
         })
     }

@@ -21,6 +21,7 @@ use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::git;
 use crate::commands::workspace::origins::Origin;
 use crate::commands::workspace::settings::Settings;
+use crate::memo::refuted::{Supplier, UsedPart};
 
 impl Watcher<'_> {
     /// Adds the sources of the generated files that the command used to `inputs` and `read`.
@@ -97,6 +98,13 @@ impl Watcher<'_> {
         let timed = used.into_iter().filter(|(_, derived)| !derived.is_in_cache);
         let doubt = self.doubt_about_targets(&timed.collect::<Vec<_>>(), read);
         doubt.or_else(|| self.doubt_about_updates(read))
+    }
+
+    /// Stands for the answers that the generated files which it used have come from.
+    pub(super) fn earlier_parts(&self) -> Vec<UsedPart> {
+        let used = self.derived.iter().filter(|(path, it)| self.is_used(path, it));
+        let suppliers = self.origins.suppliers(used.filter_map(|(_, it)| it.origin));
+        suppliers.into_iter().map(Supplier::into_part).collect()
     }
 
     /// Whether the command itself has provided a source. Changing the time or mode of a directory

@@ -273,3 +273,18 @@ fn a_huge_file_that_only_the_failure_has_examined_does_not_excuse_it() {
     fs::remove_file(huge).expect("removed");
     assert!(!machine.has_passed(&SUITE));
 }
+
+#[test]
+fn the_failure_of_a_wrapped_build_ends_its_pass() {
+    let machine = Machine::new("");
+    fs::write(machine.path("project/Makefile"), "all:\n\t@sh test.sh\n").expect("written");
+    assert!(machine.behaves("true").run(&["make", "all"]).is_cached());
+    let script = format!("{} exec make all", machine.ok(&["wrap", "make"]).0);
+    let mut wrapped = crate::support::command("sh");
+    for (name, value) in machine.behaves("exit 1").home.command(&[]).get_envs() {
+        wrapped.envs(value.map(|value| (name, value)));
+    }
+    let ended = wrapped.args(["-c", &script]).current_dir(machine.path("project")).output();
+    assert_eq!(ended.expect("it runs").status.code(), Some(2));
+    assert!(!machine.has_passed(&["make", "all"]));
+}

@@ -200,3 +200,31 @@ fn a_node_without_a_fleet_needs_no_restart_when_accept_was_narrowed() {
     fs::write(machine.path("data/config.toml"), "accept = 'own'").expect("written");
     machine.ok(&["api"]);
 }
+
+#[test]
+fn what_a_build_has_restored_from_an_expelled_node_gives_no_answer() {
+    let [founder, rogue] = office(["", "name = 'rogue'"]);
+    for (machine, state) in [(&founder, "echo right"), (&rogue, "echo wrong")] {
+        machine.behaves(state);
+        let rules = "a b c: out\n\t@cat out\nout: test.sh\n\t@sh test.sh > out\n";
+        fs::write(machine.path("project/Makefile"), rules).expect("written");
+    }
+    assert!(rogue.run(&["make", "a"]).is_cached());
+    founder.wait_for_hit(&["make", "a"], "wrong\n");
+    assert!(founder.run(&["make", "b"]).is_cached() && founder.has_passed(&["make", "b"]));
+    founder.ok(&["peers", "expel", "rogue"]);
+    assert!(!founder.has_passed(&["make", "b"]));
+    assert!(founder.run(&["make", "c"]).told.contains("clean and build again"));
+    fs::remove_file(founder.path("project/out")).expect("removed");
+    assert!(founder.run(&["make", "b"]).is_cached() && founder.run(&["make", "c"]).is_cached());
+}
+
+#[test]
+fn a_part_of_another_node_is_not_believed_outside_its_fleet() {
+    let [founder, desk] = office(["", ""]);
+    founder.behaves("echo theirs").run(&SUITE);
+    desk.behaves("echo ours").wait_for_hit(&SUITE, "theirs\n");
+    assert_eq!(desk.run(&OTHER_SUITE).out, "theirs\n");
+    desk.ok(&["leave"]);
+    assert_eq!(desk.run(&OTHER_SUITE).out, "ours\n");
+}
