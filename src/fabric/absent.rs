@@ -15,6 +15,8 @@ use crate::membership::Role;
 
 /// How long a call that may cost money waits for members.
 pub(super) const PAID_PATIENCE: Duration = Duration::from_secs(5);
+/// The same after the start for short-lived members, most of which have ended for good.
+const RUNNER_PATIENCE: Duration = Duration::from_secs(1);
 /// How long after the start any other miss waits for members to connect.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 /// How long after the start it waits for the logs of those that have connected.
@@ -84,7 +86,11 @@ impl Fabric {
     pub(super) fn expected_members(&self, now: Time) -> BTreeSet<NodeId> {
         let is_recent = |at: Time| now - at < PAID_PATIENCE;
         let lost = self.absences.lost_at.iter().filter(|(_, at)| is_recent(**at));
-        let all = is_recent(self.absences.since).then(|| self.other_members());
+        let may_come = |node: &NodeId| {
+            self.fleet.members.is_lasting_member(*node)
+                || now - self.absences.since < RUNNER_PATIENCE
+        };
+        let all = is_recent(self.absences.since).then(|| self.other_members().filter(may_come));
         let is_expected = |node: &NodeId| {
             !self.is_connected_member(*node)
                 && self.fleet.members.is_member(*node)

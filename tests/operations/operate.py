@@ -241,7 +241,7 @@ class Service(unittest.TestCase):
         self.assertEqual(self.machine.attempt("up").returncode, 20)
         name, value = unit["Environment"].split("=")
         done = self.machine.attempt("up", **{name: value})
-        self.assertEqual(str(done.returncode), unit["RestartPreventExitStatus"])
+        self.assertIn(str(done.returncode), unit["RestartPreventExitStatus"].split())
         self.assertIn("memory", done.stderr)
         self.machine.run(*agent["ProgramArguments"][1:], **agent["EnvironmentVariables"])
         self.assertIn("memory", (self.machine.data / "background.log").read_text())

@@ -17,6 +17,7 @@ use crate::build_cache::value::{Body, CHUNK_BYTES, Value};
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::reply::Payload;
+use crate::request::Accept;
 use crate::request::Name;
 
 /// How many chunks of one value are read or fetched concurrently.
@@ -186,9 +187,14 @@ impl Store {
 
     /// A chunk from this node or a peer.
     async fn read_chunk(&self, digest: Digest) -> Result<Option<Bytes>, EvalError> {
-        let reply = self.lookup(chunk_question(digest)?.id()?).await?;
+        // Its hash is checked, so `accept` need not apply. It does not in `has_chunk` either.
+        let reply = match self.node.accept(Accept::Members).get(chunk_question(digest)?.id()?).await
+        {
+            Err(EvalError::NotHeld { .. }) => return Ok(None),
+            answer => answer?.reply,
+        };
         // `write_chunk` stored the bytes as the reply's standard output.
-        let bytes = reply.as_ref().and_then(|reply| reply.stdout.as_ref()).and_then(Payload::bytes);
+        let bytes = reply.stdout.as_ref().and_then(Payload::bytes);
         Ok(bytes.filter(|bytes| Digest::of(bytes) == digest).cloned())
     }
 }

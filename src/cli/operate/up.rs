@@ -222,11 +222,12 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     }
     let directory = args.data.resolve()?;
     logging::init(&args.log, args.background.then(|| directory.join(background::LOG_FILE)))?;
-    let (builder, has_peers) = match configure(args, &directory) {
+    let configured =
+        configure(args, &directory).and_then(|it| Ok((it, fleet::from_environment()?)));
+    let ((builder, has_peers), invitation) = match configured {
         Ok(configured) => configured,
         Err(failure) => return give_up(failure),
     };
-    let invitation = fleet::from_environment()?;
     let runtime = runtime()?;
     let in_foreground = !args.background;
     // Until this node has started, no command may start another one.
@@ -236,7 +237,10 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     background::write_launch_info(&directory, args.background);
     // Taken first, so that no command takes this node for one inside another program.
     let door_lock = routes::try_lock(&directory);
-    let node = builder.start()?;
+    let node = match builder.start() {
+        Err(error @ crate::node::StartError::Config(_)) => return give_up(error.into()),
+        started => started?,
+    };
     let executable = watch_executable(&node);
     drop(start_lock);
     notify_ready();

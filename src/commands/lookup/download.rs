@@ -28,6 +28,8 @@ const RUN_TIME_FACTOR: u32 = 2;
 const MIN_SAMPLE_BYTES: u64 = 64 * 1024;
 /// How long a run that has ended waits for the answer that it is compared with.
 const COMPARISON_TIME: Duration = Duration::from_secs(5);
+/// The shortest time over which the recent rate is measured.
+const MIN_WINDOW: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The downloads of one command. By default, all are waited for.
@@ -111,15 +113,32 @@ impl Downloads {
 
 /// Completes when the entry is being downloaded, and that takes too long.
 async fn until_too_slow(entry: &Entry<'_>, grace: Duration) -> (Download, Unreplayable) {
+    let mut mark: Option<Download> = None;
     loop {
         sleep(POLL_INTERVAL).await;
         // Boxed, since most lookups never get here.
-        if let Some(Delay::Download(download)) = Box::pin(entry.delay()).await
-            && let Some(reason) = why_too_slow(&download, grace)
-        {
+        let Some(Delay::Download(download)) = Box::pin(entry.delay()).await else { continue };
+        let mut reason = why_too_slow(&download, grace);
+        if let Some(recent) = since(mark.get_or_insert(download), &download) {
+            reason = reason.or_else(|| why_too_slow(&recent, grace));
+            mark = Some(download);
+        }
+        if let Some(reason) = reason {
             return (download, reason);
         }
     }
+}
+
+/// A download as if it had begun at `mark`, since a link may slow down. `None` until that has
+/// lasted as long as a run, so that a short pause starts no long command.
+fn since(mark: &Download, now: &Download) -> Option<Download> {
+    let elapsed = now.elapsed.saturating_sub(mark.elapsed);
+    (elapsed >= MIN_WINDOW.max(now.run_time).max(now.patience)).then_some(Download {
+        total_bytes: now.total_bytes.saturating_sub(mark.received_bytes),
+        received_bytes: now.received_bytes.saturating_sub(mark.received_bytes),
+        elapsed,
+        ..*now
+    })
 }
 
 fn why_too_slow(download: &Download, grace: Duration) -> Option<Unreplayable> {
@@ -164,5 +183,9 @@ mod tests {
         ] {
             assert_eq!(why_too_slow(&download, seconds(1)).is_some(), is_given_up, "{download:?}");
         }
+        let quick = Download { received_bytes: 11_000_000, ..slow };
+        let stalled = Download { elapsed: seconds(4), ..quick };
+        assert!(why_too_slow(&stalled, seconds(1)).is_none() && since(&quick, &quick).is_none());
+        assert!(why_too_slow(&since(&quick, &stalled).unwrap(), seconds(1)).is_some());
     }
 }

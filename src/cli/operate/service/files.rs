@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::cli::background::LOG_FILE;
+use crate::cli::exit::USAGE;
 use crate::cli::operate::supervision::{BAD_CONFIGURATION, SUPERVISOR_VAR};
 
 pub(super) const UNIT: &str = "evalmesh.service";
@@ -67,7 +68,7 @@ Type=notify
 ExecStart={} up{data}
 Restart=on-failure
 RestartSec=5
-RestartPreventExitStatus={BAD_CONFIGURATION}
+RestartPreventExitStatus={BAD_CONFIGURATION} {USAGE}
 Environment={SUPERVISOR_VAR}=systemd
 TimeoutStartSec=10min
 KillMode=mixed
