@@ -210,7 +210,7 @@ pub(crate) async fn fingerprint(host: &Host, root: &Path, name: &str) -> Result<
     Ok(present)
 }
 
-/// Whether a lookup would decline this answer because of a failure.
+/// Whether a lookup would decline this answer because of a failure, or of what it was made from.
 async fn is_void(
     host: &Host,
     id: ContentId,
@@ -220,7 +220,7 @@ async fn is_void(
     // One that is missing shows in `Basis::answer`.
     let found = host.answer_on_terms(id, host.accepted(), Terms::default()).await?;
     let Some(reply) = found.map(|answer| answer.reply) else { return Ok(false) };
-    let (start, _) = Manifest::start_and_parts_of(&reply);
+    let (start, parts) = Manifest::start_and_parts_of(&reply);
     let refuted = host.refuted(start.all_topics(host).collect()).await?;
     let mut comparison = Comparison::new(host, dirs, &refuted);
     let inputs: Vec<_> = read.keys().cloned().collect();
@@ -230,6 +230,7 @@ async fn is_void(
             || passes.any(|it| it.subject != start.passes_in_tools(host))
     };
     Ok(refuted.may_have_dropped(&start)
+        || !host.accepts_all(&parts).await?
         || (!reply.status.is_ok() && may_have_passed())
         || comparison.objection(&start, &inputs, read, Environment::OfProcess).await?.is_some())
 }

@@ -348,9 +348,9 @@ pub(crate) async fn observe_build(
         Some(host) => progress.during(host, question, running).await?,
         None => running.await?,
     };
-    if let Some(cache) = &cache {
+    if let Some(mut cache) = cache {
         progress::credit_parts(cache.host, question, execution.parts.saved_in_all()).await;
-        let _ = timeout(RECORD_TIMEOUT, Box::pin(announce_end(cache, &execution))).await;
+        let _ = timeout(RECORD_TIMEOUT, Box::pin(announce_end(&mut cache, &execution))).await;
     }
     let Execution { status, took, output_error, answer, parts, tool_variables, .. } = execution;
     let kept = answer.map(drop);
@@ -377,9 +377,12 @@ pub(crate) async fn observe_build(
 }
 
 /// Holds the end of a build that is not recorded against the answers of `evalmesh run`.
-async fn announce_end(cache: &Cache<'_>, execution: &Execution) -> Result<(), EvalError> {
+async fn announce_end(cache: &mut Cache<'_>, execution: &Execution) -> Result<(), EvalError> {
+    if execution.status.success() {
+        return cache.announce_pass(None).await;
+    }
+    cache.load_outputs().await?;
     match (&execution.answer, &execution.failed_on) {
-        _ if execution.status.success() => cache.announce_pass(None).await?,
         (Ok(run), _) => cache.announce_failure(run.inputs.clone(), run.doubt.is_some()).await,
         (Err(why), Some(read)) if !why.is_disturbance() && !why.is_due_to_caller() => {
             cache.announce_unrecorded_failure(read.clone(), why).await;

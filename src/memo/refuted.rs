@@ -290,6 +290,10 @@ impl Refuted {
         news.filter(move |it| topics.contains(&it.subject.topic()))
     }
 
+    pub(crate) fn accepts(&self, failure: &FailedRun) -> bool {
+        self.all.failures.contains(failure)
+    }
+
     /// The failures of a topic, accepted or not, newest first.
     fn all_failures(&self, topic: Topic) -> Vec<FailedRun> {
         let all = self.all.failures.iter().chain(&self.all.unaccepted);

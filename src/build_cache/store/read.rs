@@ -17,8 +17,8 @@ use crate::build_cache::value::{Body, CHUNK_BYTES, Value};
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::reply::Payload;
-use crate::request::Accept;
 use crate::request::Name;
+use crate::request::{Accept, Terms};
 
 /// How many chunks of one value are read or fetched concurrently.
 const CONCURRENT_CHUNKS: usize = 2;
@@ -188,13 +188,11 @@ impl Store {
     /// A chunk from this node or a peer.
     async fn read_chunk(&self, digest: Digest) -> Result<Option<Bytes>, EvalError> {
         // Its hash is checked, so `accept` need not apply. It does not in `has_chunk` either.
-        let reply = match self.node.accept(Accept::Members).get(chunk_question(digest)?.id()?).await
-        {
-            Err(EvalError::NotHeld { .. }) => return Ok(None),
-            answer => answer?.reply,
-        };
+        let id = chunk_question(digest)?.id()?;
+        let answer = self.node.answer_on_terms(id, Some(Accept::Members), Terms::default()).await?;
         // `write_chunk` stored the bytes as the reply's standard output.
-        let bytes = reply.stdout.as_ref().and_then(Payload::bytes);
+        let bytes =
+            answer.as_ref().and_then(|it| it.reply.stdout.as_ref()).and_then(Payload::bytes);
         Ok(bytes.filter(|bytes| Digest::of(bytes) == digest).cloned())
     }
 }

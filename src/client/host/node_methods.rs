@@ -96,8 +96,14 @@ impl Host {
         block_on(self.eval(request))
     }
 
-    /// A recorded answer of this node or a peer; see [`Node::get`].
+    /// A recorded answer of this node or a peer; see [`Node::get`]. It obeys [`Self::accept`].
     pub async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
+        if let Some(accept) = self.accepted() {
+            let get = calls::get_on_terms(id, Some(accept), crate::request::Terms::default());
+            if let Some(answer) = self.call_if_known(get).await? {
+                return Ok(answer);
+            }
+        }
         Ok(self.inner.node.repeat(async |node| node.get(id).await).await?)
     }
 

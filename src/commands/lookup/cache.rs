@@ -356,13 +356,7 @@ impl<'a> Cache<'a> {
 
     async fn record(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
         let Answer { mut reply, inputs, for_replay, doubt, unfit, .. } = answer;
-        self.start.learn_earlier(&failures::of_nested(self.host, inputs.keys()).await?);
-        self.note_outputs(&inputs);
-        if !reply.status.is_ok() {
-            let announce = self.announce_failure(inputs.clone(), doubt.is_some());
-            tokio::join!(biased; announce, self.reload_bucket_index());
-            self.start = self.start_after_failure().await?;
-        }
+        self.complete_start(&inputs, !reply.status.is_ok(), doubt.is_some()).await?;
         Manifest::set_start(&mut reply, self.start.clone());
         if !self.question.is_compiler()
             && !self.host.accepts_all(&Manifest::parts_of(&reply)).await?

@@ -226,7 +226,13 @@ impl<'a> Comparison<'a> {
     ) -> Result<bool, EvalError> {
         let read: List = inputs.iter().map(|(it, sum)| (it.clone(), sum.fingerprint())).collect();
         let (host, read) = (self.host, PassInputs::new(&read));
-        for failure in self.refuted.last_failures(pass.topic_in(host)) {
+        let last = self.refuted.last_failures(pass.topic_in(host));
+        // A node with a label cannot read those lists, and must not wait for their holders.
+        if last.iter().any(|it| !self.refuted.accepts(it)) {
+            return Ok(false);
+        }
+        self.fetch_from_bucket(pass, &last.iter().collect::<Vec<_>>()).await?;
+        for failure in last {
             let Some(list) = self.fetch_list(host, failure.list, false).await? else {
                 return Ok(false);
             };
@@ -266,17 +272,7 @@ impl<'a> Comparison<'a> {
         let mut failures: Vec<_> = self.refuted.unknown_to(pass, self.host).collect();
         // A node with a label signs each one twice.
         failures.dedup();
-        // One request, however many have failed. The bucket is not asked for single lists.
-        let mut has_bucket = false;
-        for topic in [pass.topic, pass.topic.of_forgetting()] {
-            let shared = failures.iter().filter(|it| it.subject.topic() == topic);
-            let lists = shared.map(|it| Ok(list_request(it.list)?.id()?));
-            let lists = lists.collect::<Result<Vec<_>, EvalError>>()?;
-            if !lists.is_empty() {
-                let fetch = BucketCall::Fetch(bucket_index(topic), lists);
-                has_bucket = self.host.ask_bucket(fetch).await? != BucketResponse::NoBucket;
-            }
-        }
+        let has_bucket = self.fetch_from_bucket(pass, &failures).await?;
         let mut doubt = None;
         for failure in failures {
             let is_shared = failure.subject.topic().of_forgetting() == pass.topic.of_forgetting();
@@ -295,6 +291,26 @@ impl<'a> Comparison<'a> {
             }
         }
         Ok(doubt)
+    }
+
+    /// One request, however many have failed. The bucket is not asked for single lists. Returns
+    /// whether there is one.
+    async fn fetch_from_bucket(
+        &self,
+        pass: &Start,
+        failures: &[&FailedRun],
+    ) -> Result<bool, EvalError> {
+        let mut has_bucket = false;
+        for topic in [pass.topic, pass.topic.of_forgetting()] {
+            let shared = failures.iter().filter(|it| it.subject.topic() == topic);
+            let lists = shared.map(|it| Ok(list_request(it.list)?.id()?));
+            let lists = lists.collect::<Result<Vec<_>, EvalError>>()?;
+            if !lists.is_empty() {
+                let fetch = BucketCall::Fetch(bucket_index(topic), lists);
+                has_bucket = self.host.ask_bucket(fetch).await? != BucketResponse::NoBucket;
+            }
+        }
+        Ok(has_bucket)
     }
 
     /// Whether a failure had other inputs than a pass.

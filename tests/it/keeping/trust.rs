@@ -517,3 +517,18 @@ fn the_build_cache_serves_only_values_with_the_accepted_label() {
         assert_eq!(cache.get("/key").body, b"right");
     }
 }
+
+#[test]
+fn a_large_value_is_served_although_its_chunks_came_from_a_member_that_is_not_accepted() {
+    let [desk, rogue] = office(["", ""]);
+    let cache = |machine: &Machine| Cache::from_output(&machine.ok(&["cache"]).0);
+    let value = vec![7; 9 << 20];
+    assert_eq!(cache(&rogue).put("/key", &value), 200);
+    wait_for("the value", || cache(&desk).get("/key").status == 200);
+    desk.stop();
+    let settings = fs::read_to_string(desk.path("data/config.toml")).expect("read");
+    fs::write(desk.path("data/config.toml"), format!("accept = 'own'\n{settings}")).expect("set");
+    assert_eq!(cache(&desk).get("/key").status, 404);
+    assert_eq!(cache(&desk).put("/key", &value), 200);
+    assert!(cache(&desk).get("/key").body == value);
+}

@@ -9,7 +9,7 @@ use super::{Cache, Fingerprints, Outputs, State};
 use crate::client::Host;
 use crate::commands::key::input::{Input, Inputs, Kind, is_absent};
 use crate::commands::key::question::Question;
-use crate::commands::lookup::nested;
+use crate::commands::lookup::{failures, nested};
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::refuted::{Start, UsedPart};
@@ -43,6 +43,36 @@ impl<'a> Cache<'a> {
     pub(crate) fn without_lookup(host: &'a Host, question: &'a Question) -> Self {
         let start = Start::new(nested::topic(question.key_of_failures()), host.now());
         Self { start, ..Self::new(host, question) }
+    }
+
+    /// Adds to the start of a run what only its end shows, and signs it if it has failed.
+    pub(super) async fn complete_start(
+        &mut self,
+        inputs: &Inputs,
+        has_failed: bool,
+        is_in_doubt: bool,
+    ) -> Result<(), EvalError> {
+        let of_nested = failures::of_nested(self.host, inputs.keys()).await?;
+        self.start.learn_earlier(&of_nested);
+        self.note_outputs(inputs);
+        if has_failed {
+            let announce = self.announce_failure(inputs.clone(), is_in_doubt);
+            tokio::join!(biased; announce, self.reload_bucket_index());
+            self.start = self.start_after_failure().await?;
+            self.start.learn(&of_nested);
+        }
+        Ok(())
+    }
+
+    /// Finds out what the known runs make, after a run that had no lookup.
+    pub(crate) async fn load_outputs(&mut self) -> Result<(), EvalError> {
+        self.queue_lists(false).await?;
+        for list in std::mem::take(&mut self.untried) {
+            if let Some(inputs) = self.lists(list.0).get(list.1).await? {
+                self.outputs.note_list(list, &inputs);
+            }
+        }
+        Ok(())
     }
 
     /// Whether the lookup's states have a run to compare with.
