@@ -179,7 +179,10 @@ async fn replay(
             continue;
         };
         if manifest.has_built_files() {
-            let Some(record) = cache.host.record_of(id).await? else { continue };
+            let Some(record) = cache.host.record_with(id, reply.answer()).await? else {
+                debug!(%id, "not replayed, since its producer is unknown");
+                continue;
+            };
             manifest.parts.push(cache.host.supplier_of(&record).await?.into_part());
         }
         let plan = match manifest.plan(cache.question, history) {

@@ -148,7 +148,8 @@ impl Node {
                 TrustResponse::AnyRetracted(has.await?)
             }
             TrustCall::Founder { unless } => {
-                TrustResponse::Founder(self.founder().filter(|_| unless != Some(self.id())))
+                let founder = self.run_blocking(move || Ok(node.founder())).await?;
+                TrustResponse::Founder(founder.filter(|_| unless != Some(self.id())))
             }
             TrustCall::Setting => TrustResponse::Setting(self.inner.accept.clone()),
             TrustCall::Reported => TrustResponse::Disagreements(self.disagreements().await?),
@@ -195,6 +196,7 @@ impl Node {
         self.cassette().refutations(Some(topics), self.unix_micros()).counting_for(accept)
     }
 
+    /// Blocks while the file `fleet` is written.
     fn founder(&self) -> Option<NodeId> {
         let founder = self.cassette().trust()?.members.founder();
         (founder != self.id() || self.inner.fleet.read().is_some()).then_some(founder)

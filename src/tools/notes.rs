@@ -27,7 +27,7 @@ use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::node::Node;
 use crate::record::{Record, RootKind};
 use crate::reply::{Payload, Reply};
-use crate::request::Class;
+use crate::request::{Accept, Class};
 
 /// What a note was made from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -215,7 +215,8 @@ impl Notes {
         }
         fingerprints.extend(self.0.current_fingerprints(unhashed).await?);
         for id in answers {
-            let record = self.0.host.newest(id).await?;
+            // The caller has named this answer, whoever has made it.
+            let record = self.0.host.accept(Accept::Members).newest(id).await?;
             let record = record.ok_or(EvalError::NotHeld { id, why: NotHeld::NeverSeen })?;
             for (dependency, fingerprint) in dependencies_of(&record) {
                 if *fingerprints.entry(dependency.clone()).or_insert(fingerprint) != fingerprint {

@@ -105,6 +105,9 @@ async fn notes_travel_and_answers_of_others_can_be_refused() {
     let notes = [&first, &second].map(|node| node.notes("n"));
     notes[0].record("k", "text", Sources::none().file("no such file")).await.expect("recorded");
     until(async || notes[1].lookup("k").await.is_ok()).await;
+    assert_eq!(notes[1].newest("k").await.expect("no error"), Some("text".into()));
+    let own = evalmesh::Host::from(second.clone()).accept(Accept::Only(BTreeSet::new()));
+    assert_eq!(own.notes("n").newest("k").await.expect("no error"), None);
     assert_eq!(double(&first).call(&7).await.expect("an answer").value, 14);
     let there = double(&second);
     until(async || there.lookup(&7).await.is_ok()).await;

@@ -96,10 +96,28 @@ impl Host {
         &self,
         answer: &Answer,
     ) -> Result<Option<Record>, EvalError> {
+        self.poll_record(answer.id, answer.reply.answer()).await
+    }
+
+    /// The record of exactly this answer, which may have just been fetched.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) async fn record_with(
+        &self,
+        id: ContentId,
+        answer: Digest,
+    ) -> Result<Option<Record>, EvalError> {
+        Ok(self.poll_record(id, answer).await?.filter(|record| record.answer() == answer))
+    }
+
+    async fn poll_record(
+        &self,
+        id: ContentId,
+        answer: Digest,
+    ) -> Result<Option<Record>, EvalError> {
         let mut preferred = None;
         for _ in 0..MAX_POLLS_FOR_TIME {
-            preferred = self.record_of(answer.id).await?;
-            if preferred.as_ref().is_some_and(|record| record.answer() == answer.reply.answer()) {
+            preferred = self.record_of(id).await?;
+            if preferred.as_ref().is_some_and(|record| record.answer() == answer) {
                 break;
             }
             self.wait_for_record().await?;

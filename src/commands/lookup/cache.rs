@@ -290,7 +290,8 @@ impl<'a> Cache<'a> {
                     continue;
                 }
                 if self.question.part.is_some() {
-                    let Some(record) = self.host.record_of(entry.id).await? else { continue };
+                    let record = self.host.record_with(entry.id, reply.answer()).await?;
+                    let Some(record) = record else { continue };
                     let mut part = self.as_part(state, &reply, Some(&record))?;
                     part.replayed_from = Some(self.host.supplier_of(&record).await?);
                     // It was held against the accepted failures, but not against the others.

@@ -23,6 +23,9 @@ use crate::memo::refuted::Supplier;
 
 /// Limit on the files with an origin. Exceeding it forgets the older ones.
 const MAX_FILES: usize = 500_000;
+/// Limit on the suppliers of one tool's files, since each answer names them all and each CI job is
+/// a new one. Exceeding it forgets all origins.
+const MAX_SUPPLIERS: usize = 1024;
 
 /// What one job of a build tool made its files from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -191,6 +194,9 @@ impl Origins {
         let of_new = |recipe: u32| new.environments.get(recipe as usize).map(|it| &**it);
         self.insert(new_files, &new.recipes, &of_new, &mut builder);
         self.recipes = builder.built;
+        if self.suppliers.values().any(|it| it.len() > MAX_SUPPLIERS) {
+            *self = Self::default();
+        }
     }
 
     fn insert<'a>(

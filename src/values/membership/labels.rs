@@ -116,11 +116,7 @@ impl Members {
         let number = self.labels.get(&grant.node).map_or(0, |known| known.number.saturating_add(1));
         let term = match self.tenure(grant.node) {
             Some(renewed) if renewed.label == label => renewed.term,
-            _ => {
-                let start = postcard::to_stdvec(&(self.founder, grant, number));
-                let hash = Digest::of(&start.expect("plain values encode into memory"));
-                u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
-            }
+            _ => self.new_term(grant, number),
         };
         let unsigned = LabelGrant {
             by: signer.node(),
@@ -132,6 +128,19 @@ impl Members {
             signature: Signature::from_bytes([0; 64]),
         };
         LabelGrant { signature: signer.sign(&unsigned.signed_bytes(self.founder)), ..unsigned }
+    }
+
+    /// A term that the founder has not ended. A lasting member keeps its grant when it joins again.
+    fn new_term(&self, grant: &Grant, number: u32) -> u32 {
+        let start = postcard::to_stdvec(&(self.founder, grant, number));
+        let mut hash = Digest::of(&start.expect("plain values encode into memory"));
+        loop {
+            let term = u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
+            if self.noted(self.founder, Note::new(Kind::Dropped, term, grant.node)).is_none() {
+                return term;
+            }
+            hash = Digest::of(hash.as_bytes());
+        }
     }
 
     /// As [`Self::check`], for labels.
@@ -261,6 +270,31 @@ mod tests {
             trust = trust.with_members(members.clone().into(), 1);
             assert_eq!(trust.members.label_lost_at > 0, is_outdated);
         }
+    }
+
+    #[test]
+    fn an_inviter_that_is_promoted_again_can_give_the_label_anew() {
+        let Fleet { founder, member, runner, mut members, label } = fleet(true);
+        let me = founder.node();
+        members.merge_labels(me, [label]);
+        members.merge(me, members.demote(&founder, member.node()));
+        members.merge(me, members.promote(&founder, member.node()));
+        let grant = members.current_grant(member.node(), runner, Role::Member).unwrap();
+        let again = members.sign_label(&member, grant, label.label);
+        assert!(members.merge_labels(me, [again]));
+        assert_ne!(members.tenure(runner).unwrap().term, label.term);
+    }
+
+    #[test]
+    fn a_label_does_not_return_with_its_expelled_inviter() {
+        let Fleet { founder, member, runner, mut members, label } = fleet(true);
+        let me = founder.node();
+        members.merge(me, [members.sign(&founder, runner, Some(Role::Member))]);
+        assert!(members.merge_labels(me, [label]));
+        members.merge(me, members.expel(&founder, member.node(), 0));
+        members.merge(me, [members.sign(&founder, member.node(), Some(Role::Member))]);
+        members.merge(me, members.promote(&founder, member.node()));
+        assert!(members.is_member(runner) && !members.merge_labels(me, [label]));
     }
 
     #[test]
