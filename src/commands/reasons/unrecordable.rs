@@ -149,7 +149,6 @@ impl Unrecordable {
             Self::Untracked(Untracked::InterruptedCall) => {
                 " (so this result may be wrong; run it again)"
             }
-            Self::ForeignFiles => " (clean and build again)",
             Self::Unwatched => " (raise the limits in /proc/sys/fs/inotify)",
             Self::Secret(_) => " (`without_variables` in evalmesh.toml withholds a variable)",
             _ => "",
@@ -202,7 +201,9 @@ impl fmt::Display for Unrecordable {
             }
             Self::Unwritable => write!(f, "it failed where its files cannot be written"),
             Self::FlakyPart => write!(f, "one of its parts is flaky; see `evalmesh flaky`"),
-            Self::ForeignFiles => write!(f, "its build has files from a node that is not accepted"),
+            Self::ForeignFiles => {
+                write!(f, "it has files from a node that is not accepted; clean and build again")
+            }
             Self::Flaky => write!(f, "it ended differently before, with the same files"),
             Self::Node(reason) => write!(f, "{reason}"),
         }

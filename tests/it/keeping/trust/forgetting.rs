@@ -214,7 +214,8 @@ fn what_a_build_has_restored_from_an_expelled_node_gives_no_answer() {
     assert!(founder.run(&["make", "b"]).is_cached() && founder.has_passed(&["make", "b"]));
     founder.ok(&["peers", "expel", "rogue"]);
     assert!(!founder.has_passed(&["make", "b"]));
-    assert!(founder.run(&["make", "c"]).told.contains("clean and build again"));
+    let ended = founder.run(&["make", "c"]);
+    assert!(ended.told.contains("clean and build again"), "{ended:?}");
     fs::remove_file(founder.path("project/out")).expect("removed");
     assert!(founder.run(&["make", "b"]).is_cached() && founder.run(&["make", "c"]).is_cached());
 }
