@@ -10,7 +10,7 @@ use super::provenance::record_at;
 use super::reader::{Cassette, CassetteError};
 use crate::ledger::ReadError;
 use crate::limits::BATCH_FACTS;
-use crate::message::{LISTING_POSITIONS, ListedAnswer, Listing, LogItem};
+use crate::message::{Kept, LISTING_POSITIONS, ListedAnswer, Listing, LogItem};
 use crate::record::Record;
 use crate::request::{Class, Label};
 
@@ -46,14 +46,14 @@ impl Cassette {
         Ok(Listing { from, to, answers })
     }
 
-    /// Whether this node has no usable record of a listed answer, or only an older observation.
+    /// What this node has of a listed answer. An older observation is as good as nothing.
     /// What was evicted here does not count, or it would be fetched again at every start.
     /// `label` is that of the member that has listed it.
-    pub(crate) fn lacks(
+    pub(crate) fn kept(
         &self,
         listed: &ListedAnswer,
         label: Option<Label>,
-    ) -> Result<bool, CassetteError> {
+    ) -> Result<Kept, CassetteError> {
         for seq in self.inner.index.valid_entries(&listed.id)? {
             let is_as_good = |record: &Record| {
                 self.is_trusted(record)
@@ -63,12 +63,17 @@ impl Cassette {
             let Some(record) = record_at(&self.inner.ledger, seq)?.filter(is_as_good) else {
                 continue;
             };
+            let kept = if listed.observed_at == Some(record.observed_at) {
+                Kept::Same
+            } else {
+                Kept::Equivalent(record.producer, record.tenure())
+            };
             match self.check_survived(seq, &record) {
                 Err(error) if error.is_loss() => self.mark_lost(listed.id, seq, &error)?,
-                survived => return Ok(survived.map(|()| false)?),
+                survived => return Ok(survived.map(|()| kept)?),
             }
         }
-        Ok(true)
+        Ok(Kept::Nothing)
     }
 
     /// As [`Self::evidence`], for an answer with this label that others may learn of.

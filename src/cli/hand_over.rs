@@ -141,7 +141,8 @@ fn stage_of(KeeperStatus { name, state }: &KeeperStatus) -> Stage {
             Stage::Stuck(format!("{keeper} cannot write {} of them to its disk", it.unstored))
         }
         KeeperState::Reported(it) if it.is_listed && it.left_out > 0 => Stage::Failed(format!(
-            "{keeper} has left out {} of them (hint: check its `disk_budget`)",
+            "{keeper} has left out {} of them, which it has no room for or does not trust \
+             (hint: check its `disk_budget`, and run `evalmesh doctor` here)",
             it.left_out
         )),
         KeeperState::Reported(it) if it.is_listed => {

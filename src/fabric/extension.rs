@@ -20,8 +20,8 @@ use super::{CallerQuestion, Config, Effects, Fabric, Input, Output, Step, Time};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::membership::{ForgedGrant, LabelGrant, Members};
 use crate::message::{
-    AskId, CheckedRetractions, EXTENDED_PROTOCOL, Extension, Frame, KeepingMessage, ListedAnswer,
-    Listing, MAX_BUILD, NEWEST_PROTOCOL, PROTOCOL, Retraction, StoredRetractions,
+    AskId, CheckedRetractions, EXTENDED_PROTOCOL, Extension, Frame, KeepingMessage, Kept,
+    ListedAnswer, Listing, MAX_BUILD, NEWEST_PROTOCOL, PROTOCOL, Retraction, StoredRetractions,
 };
 use crate::request::{Accept, Label, Terms};
 use crate::stream::protocol::{Caller, StreamMessage};
@@ -48,9 +48,8 @@ pub(crate) enum ExtendedInput {
     LabelsChecked(NodeId, Result<Vec<LabelGrant>, ForgedGrant>),
     /// The result of [`PrivateOutput::ListAnswers`]; `None` on failure.
     AnswersListed(NodeId, AskId, Option<Listing>),
-    /// The result of [`PrivateOutput::CheckKept`]: whether the answer is lacking; `None` on
-    /// failure.
-    KeptChecked(AskId, Option<bool>),
+    /// The result of [`PrivateOutput::CheckKept`]; `None` on failure.
+    KeptChecked(AskId, Option<Kept>),
     /// The disk has refused the answer of an [`Output::RecordFetched`].
     #[cfg_attr(
         all(feature = "sim", not(feature = "node")),
@@ -245,7 +244,7 @@ impl Fabric {
             ExtendedInput::AnswersListed(keeper, ask, listing) => {
                 self.on_answers_listed(step, keeper, ask, listing);
             }
-            ExtendedInput::KeptChecked(ask, lacks) => self.on_kept_checked(step, ask, lacks),
+            ExtendedInput::KeptChecked(ask, kept) => self.on_kept_checked(step, ask, kept),
             ExtendedInput::FetchedNotStored(id) => {
                 self.compare_at_next_use(id);
                 self.on_fetched_not_stored(now, id);

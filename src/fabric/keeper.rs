@@ -10,6 +10,9 @@
 //! tried every few seconds, and each that succeeds releases two more. So a full disk causes little
 //! traffic, and the keeper soon catches up when there is space.
 //!
+//! An answer is not copied while the keeper has another member's to the same question. It is queued
+//! again when that member or its label has gone.
+//!
 //! Keepers do not know of each other: to one keeper, another is an ordinary source.
 //!
 //! Invariants: at most [`SLOTS`] answers are checked or fetched at a time, and the backlog never
@@ -29,7 +32,11 @@ use super::peer::Peer;
 use super::{Fabric, FlightId, Liveness, Step, Time};
 use crate::id::{ContentId, EpochId, NodeId};
 use crate::limits::MAX_PAYLOAD;
-use crate::message::{AskId, Extension, LISTING_POSITIONS, ListedAnswer, Listing, ListingMessage};
+use crate::membership::Members;
+use crate::message::{
+    AskId, Extension, Kept, LISTING_POSITIONS, ListedAnswer, Listing, ListingMessage,
+};
+use crate::request::Tenure;
 
 /// Answers that are checked or fetched at a time. Few, so that sources hardly notice a keeper.
 const SLOTS: usize = 4;
@@ -42,6 +49,8 @@ const BACKLOG_QUEUE: usize = 4 * LISTING_POSITIONS;
 const MAX_QUEUE: usize = 2 * BACKLOG_QUEUE;
 /// The length of `Keeper::delayed` at which nothing is listed.
 const MAX_DELAYED: usize = 64 * 1024;
+/// Limit on `Keeper::covered`. The others are checked again only after a restart.
+const MAX_COVERED: usize = 64 * 1024;
 /// How often an answer is fetched before the keeper gives up. A refusal counts as half of these.
 const ATTEMPTS: u32 = 8;
 /// A slow disk's speed in bytes per microsecond, for the delay before a fetched answer is checked.
@@ -70,6 +79,9 @@ pub(super) struct Keeper {
     fetching: BTreeMap<FlightId, Wanted>,
     /// Answers that return to their queues at the given time.
     delayed: Vec<(Time, Wanted)>,
+    /// Answers for which the record of another producer stands in, by that producer.
+    covered: BTreeMap<(NodeId, Option<Tenure>), Vec<Wanted>>,
+    covered_count: usize,
     /// Questions whose answers were fetched, and may not be written until the given time.
     unwritten: BTreeMap<ContentId, Time>,
     /// Questions whose answers the disk has refused, and when.
@@ -168,6 +180,8 @@ impl Keeper {
             checking: BTreeMap::new(),
             fetching: BTreeMap::new(),
             delayed: Vec::new(),
+            covered: BTreeMap::new(),
+            covered_count: 0,
             unwritten: BTreeMap::new(),
             failed_writes: BTreeMap::new(),
             is_due: false,
@@ -214,11 +228,32 @@ impl Keeper {
         }
     }
 
-    /// The source does not have the answer of this flight, or this node does not accept it.
-    pub(super) fn on_refused(&mut self, flight: FlightId) {
+    /// A check has found a record of this producer in place of the answer.
+    fn on_covered(&mut self, wanted: Wanted, producer: NodeId, tenure: Option<Tenure>) {
+        if producer != wanted.source && self.covered_count < MAX_COVERED {
+            let wanted = Wanted { attempts: 0, is_refused: false, is_unstored: false, ..wanted };
+            self.covered.entry((producer, tenure)).or_default().push(wanted);
+            self.covered_count += 1;
+        }
+    }
+
+    /// Queues the answers for which a record stood in that is no longer trusted.
+    fn queue_uncovered(&mut self, now: Time, members: &Members) {
+        let has_gone = |&(producer, tenure): &(NodeId, Option<Tenure>), _: &mut Vec<Wanted>| {
+            !members.is_member(producer) || (tenure.is_some() && members.tenure(producer) != tenure)
+        };
+        for (_, answers) in self.covered.extract_if(.., has_gone) {
+            self.covered_count -= answers.len();
+            self.delayed.extend(answers.into_iter().map(|wanted| (now, wanted)));
+        }
+    }
+
+    /// The source does not have the answer of this flight. Or it `was_sent`, and this node does not
+    /// accept it.
+    pub(super) fn on_refused(&mut self, flight: FlightId, was_sent: bool) {
         if let Some(wanted) = self.fetching.get_mut(&flight) {
             wanted.attempts += ATTEMPTS / 2 - 1;
-            wanted.is_refused = true;
+            wanted.is_refused = !was_sent;
         }
     }
 
@@ -322,6 +357,7 @@ impl Fabric {
     pub(super) fn tick_keeper(&mut self, step: &mut Step<'_>) {
         let Some(keeper) = &mut self.keeper else { return };
         keeper.sources.retain(|node, _| self.fleet.members.is_member(*node));
+        keeper.queue_uncovered(step.now, &self.fleet.members);
         keeper.tick(step.now);
         if !self.fleet.members.is_member(self.config.me) {
             return;
@@ -475,20 +511,22 @@ impl Fabric {
         self.keeper = Some(keeper);
     }
 
-    /// Handles the result of [`PrivateOutput::CheckKept`]. `is_lacking` is `None` if it is unknown.
-    pub(super) fn on_kept_checked(
-        &mut self,
-        step: &mut Step<'_>,
-        ask: AskId,
-        is_lacking: Option<bool>,
-    ) {
+    /// Handles the result of [`PrivateOutput::CheckKept`]. `kept` is `None` if it is unknown.
+    pub(super) fn on_kept_checked(&mut self, step: &mut Step<'_>, ask: AskId, kept: Option<Kept>) {
         let Some(keeper) = &mut self.keeper else { return };
         let Some(mut wanted) = keeper.checking.remove(&ask) else { return };
         keeper.is_due = true;
         let is_connected = self.peers.get(&wanted.source).is_some_and(Peer::is_member);
-        match is_lacking {
-            Some(false) => keeper.on_stored(step.now, &wanted),
-            Some(true) if is_connected => {
+        match kept {
+            Some(Kept::Same) => keeper.on_stored(step.now, &wanted),
+            Some(Kept::Equivalent(producer, tenure)) => {
+                keeper.on_stored(step.now, &wanted);
+                // A node trusts its own records for good.
+                if producer != self.config.me {
+                    keeper.on_covered(wanted, producer, tenure);
+                }
+            }
+            Some(Kept::Nothing) if is_connected => {
                 if keeper.admit(step.now, wanted) {
                     wanted.attempts += 1;
                     self.next_id += 1;
@@ -497,7 +535,7 @@ impl Fabric {
                     self.fetch_in_background(step, flight, wanted.answer.id, wanted.source);
                 }
             }
-            Some(true) | None => keeper.delayed.push((step.now, wanted)),
+            Some(Kept::Nothing) | None => keeper.delayed.push((step.now, wanted)),
         }
     }
 }

@@ -40,7 +40,7 @@ pub(crate) use self::extension::{
 pub(crate) use self::label::LabelMessage;
 pub use self::lease::Lease;
 pub(crate) use self::listing::{
-    KeepingMessage, KeepingProgress, LISTING_POSITIONS, ListedAnswer, Listing, ListingMessage,
+    KeepingMessage, KeepingProgress, Kept, LISTING_POSITIONS, ListedAnswer, Listing, ListingMessage,
 };
 pub use self::log::{
     Announcement, Batch, BatchDigest, EpochStart, LogItem, Manifest, Row, SegmentName, chain_start,

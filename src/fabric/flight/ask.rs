@@ -435,6 +435,7 @@ impl Fabric {
         let flight = &self.flights[&flight_id];
         let fingerprint = flight.question_id.fingerprint();
         let asked = flight.asks.get(&ask).map(|open_ask| (open_ask.peer, open_ask.kind));
+        let was_sent = flight.asks.get(&ask).is_some_and(|open_ask| open_ask.is_verifying);
         let (polled, peer) = match asked {
             Some((peer, AskKind::Poll)) => (Some(peer), None),
             other => (None, other.map(|(peer, _)| peer)),
@@ -450,7 +451,7 @@ impl Fabric {
         if let Some(peer) = peer.filter(|_| why == AskFailure::NotHeld) {
             self.remove_false_holder(step, peer, fingerprint);
             if let Some(keeper) = &mut self.keeper {
-                keeper.on_refused(flight_id);
+                keeper.on_refused(flight_id, was_sent);
             }
         }
         self.ask_next_candidate(step, flight_id);

@@ -72,6 +72,7 @@ impl Fabric {
         }
         self.follow_epoch(member);
         let Some(keeper) = &mut self.keeper else { return };
+        keeper.queue_uncovered(step.now, &self.fleet.members);
         keeper.queue_delayed(step.now);
         let progress = KeepingMessage::Progress(keeper.progress(member, length));
         if let Some(source) = keeper.sources.get_mut(&member) {

@@ -37,6 +37,7 @@ enum Fetch {
     DiskFull,
     Lost,
     Refused,
+    NotAccepted,
 }
 
 /// Lets the first source serve the keeper in these seconds. Returns the number of fetches.
@@ -56,7 +57,8 @@ fn run(keeper: &mut Keeper, seconds: Range<u64>, outcome: Fetch) -> u32 {
                 match outcome {
                     Fetch::Stored => stored.push(id),
                     Fetch::DiskFull => drop(keeper.failed_writes.insert(id, now)),
-                    Fetch::Refused => keeper.on_refused(FlightId(0)),
+                    Fetch::Refused => keeper.on_refused(FlightId(0), false),
+                    Fetch::NotAccepted => keeper.on_refused(FlightId(0), true),
                     Fetch::Lost => {}
                 }
                 keeper.on_flight_end(now, FlightId(0));
@@ -77,7 +79,7 @@ fn an_hour_with_a_full_disk_costs_few_fetches_and_loses_nothing() {
 
 #[test]
 fn what_cannot_be_fetched_is_left_out_unless_the_source_has_dropped_it() {
-    for (outcome, left_out) in [(Fetch::Lost, 3), (Fetch::Refused, 0)] {
+    for (outcome, left_out) in [(Fetch::Lost, 3), (Fetch::NotAccepted, 3), (Fetch::Refused, 0)] {
         let mut keeper = keeper_with(3);
         run(&mut keeper, 0..20, outcome);
         let progress = keeper.progress(node(1), 3);

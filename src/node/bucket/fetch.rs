@@ -21,7 +21,7 @@ use super::{Bucket, MAX_WAIT, lock};
 use crate::id::{ContentId, NodeId};
 use crate::identity::Ed25519;
 use crate::limits::MAX_PAYLOAD;
-use crate::message::ListedAnswer;
+use crate::message::{Kept, ListedAnswer};
 use crate::node::bucket_calls::MEMO_ENTRY_POINT;
 use crate::record::Record;
 use crate::request::Accept;
@@ -172,8 +172,8 @@ impl Bucket {
     async fn lacks(&self, directory: Directory, &Row { id, observed_at, .. }: &Row) -> bool {
         let listed = ListedAnswer { id, observed_at, cost_micros: 0, bytes: 0 };
         let cassette = self.node.cassette().clone();
-        let lacks = move || Ok(cassette.lacks(&listed, directory.label).unwrap_or(true));
-        self.node.run_blocking(lacks).await.unwrap_or(false)
+        let kept = move || Ok(cassette.kept(&listed, directory.label).unwrap_or(Kept::Nothing));
+        self.node.run_blocking(kept).await.is_ok_and(|kept| kept == Kept::Nothing)
     }
 
     pub(super) async fn fetch_row(&self, directory: Directory, row: &Row) -> Fetched {

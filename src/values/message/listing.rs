@@ -4,8 +4,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::AskId;
-use crate::id::ContentId;
+use crate::id::{ContentId, NodeId};
 use crate::limits::at_most;
+use crate::request::Tenure;
 
 /// The most log positions that one [`Listing`] covers.
 pub(crate) const LISTING_POSITIONS: usize = 1024;
@@ -20,6 +21,16 @@ pub(crate) struct ListedAnswer {
     pub(crate) cost_micros: u64,
     /// The length of its record and payloads.
     pub(crate) bytes: u64,
+}
+
+/// What a keeper has of a [`ListedAnswer`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kept {
+    Nothing,
+    /// That very observation.
+    Same,
+    /// A record of this producer that is as good, for as long as that is trusted.
+    Equivalent(NodeId, Option<Tenure>),
 }
 
 /// The answers at the positions `from..to` of a log.

@@ -65,6 +65,35 @@ fn stop_says_what_a_small_or_suspended_keeper_lacks_and_a_reader_does_not_wait()
 }
 
 #[test]
+fn a_keeper_copies_an_answer_once_the_one_that_stood_in_for_it_has_gone() {
+    let keeper = Machine::new(KEEPER);
+    let (runner, desk) = (runner_of(&keeper), Machine::new("accept = 'own'"));
+    desk.join(&keeper, &[]);
+    let id = runner.queens(5);
+    assert!(runner.ok(&["stop"]).1.contains(HANDED_OVER));
+    assert_eq!(desk.queens(5), id);
+    // Its listing has been checked once a later answer is there.
+    let later = desk.queens(6);
+    wait_for("the later answer", || keeper.has_record(&later));
+    keeper.ok(&["peers", "expel", "runner"]);
+    assert!(desk.ok(&["stop"]).1.contains(HANDED_OVER));
+    assert!(keeper.has(&id));
+}
+
+#[test]
+fn stop_says_that_a_keeper_does_not_trust_answers_whose_label_has_ended() {
+    let [keeper, inviter] = office([KEEPER, "name = 'inviter'"]);
+    wait_for("its name", || keeper.home.ran(&["peers", "promote", "inviter"]).2 == 0);
+    wait_for("the promotion", || inviter.home.ran(&["invite", "--label", "ci"]).2 == 0);
+    let runner = guest_of(&inviter, &["--label", "ci"]);
+    keeper.wait_for_peers(2);
+    keeper.ok(&["peers", "demote", "inviter"]);
+    runner.queens(5);
+    let told = runner.ok(&["stop"]).1;
+    assert!(told.contains("has left out 1 of them"), "{told}");
+}
+
+#[test]
 fn a_runner_that_has_ended_is_neither_a_copy_nor_a_problem() {
     let desk = Machine::new("");
     let runner = runner_of(&desk);

@@ -67,8 +67,8 @@ pub(super) fn check_kept(
     label: Option<Label>,
 ) {
     let cassette = effects.cassette();
-    let check = move || cassette.lacks(&answer, label).ok();
-    run(effects, check, move |lacks| ExtendedInput::KeptChecked(ask, lacks));
+    let check = move || cassette.kept(&answer, label).ok();
+    run(effects, check, move |kept| ExtendedInput::KeptChecked(ask, kept));
 }
 
 /// Runs a task on one of the threads for peers. `to_input` gets `None` if it fails or panics.

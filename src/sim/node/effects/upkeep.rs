@@ -45,7 +45,7 @@ impl NodeEffects<'_> {
         answer: &ListedAnswer,
         label: Option<Label>,
     ) {
-        let lacks = self.state.cassette.lacks(answer, label).ok();
-        self.finish_task(Task::KeptChecked, ExtendedInput::KeptChecked(ask, lacks));
+        let kept = self.state.cassette.kept(answer, label).ok();
+        self.finish_task(Task::KeptChecked, ExtendedInput::KeptChecked(ask, kept));
     }
 }
