@@ -286,8 +286,7 @@ async fn commit(
         Err(reason) => {
             // What the cached runs have read stands in for what could not be observed.
             let is_comparable = !status.success() && !cache.fingerprints.is_empty();
-            let looked_up =
-                || is_comparable.then(|| cache.fingerprints.clone().into_iter().collect());
+            let looked_up = || is_comparable.then(|| cache.known_inputs());
             if let Some(read) = failed_on.or_else(looked_up) {
                 cache.announce_unrecorded_failure(read, &reason).await;
             }

@@ -118,6 +118,9 @@ pub(crate) static COMMIT: OnceLock<String> = OnceLock::new();
 /// The directory in the data directory where commands keep what they know of workspaces.
 #[cfg(feature = "net")]
 pub(crate) const WORKSPACES_DIR: &str = "workspaces";
+/// A file in that directory. It has other bytes after each time that the node has got a label.
+#[cfg(feature = "net")]
+pub(crate) const GENERATION_FILE: &str = "generation";
 
 /// A handle on a running node. See the module's front page.
 #[derive(Clone)]

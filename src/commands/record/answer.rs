@@ -309,11 +309,9 @@ impl Manifest {
             return Vec::new();
         };
         let others: HashMap<_, _> = other.changes.iter().map(|it| (&it.name, it)).collect();
-        let is_file = |it: &Change| matches!(it.entry, Entry::File(_) | Entry::Symlink(_));
         let differs = |change: &&Change| {
             let Some(other) = others.get(&change.name) else {
-                // A build skips what is up to date.
-                return is_file(change) && dirs.path(&change.name).symlink_metadata().is_err();
+                return change.is_lacking_in(dirs);
             };
             match (&change.entry, &other.entry) {
                 // Their fingerprints cover the paths of their checkouts.
@@ -325,7 +323,9 @@ impl Manifest {
         };
         let name = |change: &Change| String::from_utf8_lossy(&change.name).into_owned().into();
         let known: HashSet<_> = one.changes.iter().map(|it| &it.name).collect();
-        let added = other.changes.iter().filter(|it| is_file(it) && !known.contains(&it.name));
+        let is_directory = |it: &Change| matches!(it.entry, Entry::Directory { .. });
+        let added =
+            other.changes.iter().filter(|it| !is_directory(it) && !known.contains(&it.name));
         one.changes.iter().filter(differs).chain(added).map(name).collect()
     }
 

@@ -80,6 +80,23 @@ pub(crate) struct PackedFile {
     pub(crate) wrapping: Option<Wrapping>,
 }
 
+impl Change {
+    /// Whether a run that has not made this change leaves another file than a replay would.
+    pub(crate) fn is_lacking_in(&self, dirs: &BaseDirs) -> bool {
+        let path = dirs.path(&self.name);
+        match &self.entry {
+            Entry::Directory { .. } => false,
+            // A build skips what is up to date, and a portable text has the checkout's path.
+            Entry::File(file)
+                if file.is_portable || matches!(file.origin, Some(Origin::Built(_))) =>
+            {
+                path.symlink_metadata().is_err()
+            }
+            _ => input::of_state(&path) != self.after,
+        }
+    }
+}
+
 impl PackedFile {
     /// Its stretches of data in `payload`. One that a damaged answer lacks is `None`.
     pub(crate) fn pieces<'a>(&self, payload: &'a [u8]) -> impl Iterator<Item = Option<&'a [u8]>> {

@@ -21,7 +21,7 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::id::Digest;
 use crate::memo::contents;
 use crate::memo::entry::Key;
-use crate::node::{WORKSPACES_DIR, unix_micros};
+use crate::node::{GENERATION_FILE, WORKSPACES_DIR, unix_micros};
 use crate::private_files;
 
 /// The length of the files' names, which are prefixes of hashes.
@@ -96,6 +96,8 @@ pub(crate) struct History {
     /// `None` for a node without a data directory. Nothing is kept then.
     dir: Option<PathBuf>,
     workspace: PathBuf,
+    /// The [`GENERATION_FILE`] when this was opened. No other generation sees these files.
+    generation: Vec<u8>,
 }
 
 impl History {
@@ -104,11 +106,12 @@ impl History {
         let dir = data_dir.join(WORKSPACES_DIR);
         let _ = private_files::create_dir_all(&dir);
         contents::load(&dir.join("contents"));
-        Self { dir: Some(dir), workspace: workspace.to_owned() }
+        let generation = fs::read(dir.join(GENERATION_FILE)).unwrap_or_default();
+        Self { dir: Some(dir), workspace: workspace.to_owned(), generation }
     }
 
     pub(crate) fn open_or_empty(data_dir: Option<&Path>, workspace: &Path) -> Self {
-        let empty = || Self { dir: None, workspace: workspace.to_owned() };
+        let empty = || Self { dir: None, workspace: workspace.to_owned(), generation: Vec::new() };
         data_dir.map_or_else(empty, |data_dir| Self::open(data_dir, workspace))
     }
 
@@ -220,12 +223,17 @@ impl History {
 
     /// The files that all workspaces share.
     fn of_machine(&self) -> Self {
-        Self { dir: self.dir.clone(), workspace: PathBuf::new() }
+        Self {
+            dir: self.dir.clone(),
+            workspace: PathBuf::new(),
+            generation: self.generation.clone(),
+        }
     }
 
     /// The file with this content and version of its format.
     fn path(&self, format: &str) -> Option<PathBuf> {
-        let name = Key::new(format).with(self.workspace.as_os_str().as_encoded_bytes()).finish();
+        let place = [self.workspace.as_os_str().as_encoded_bytes(), &self.generation].concat();
+        let name = Key::new(format).with(place).finish();
         Some(self.dir.as_ref()?.join(&name.to_string()[..FILE_NAME_LEN]))
     }
 

@@ -33,7 +33,10 @@ use crate::membership::{Admission, IssuedInvitation, Members, Role, labelled_tok
 use crate::node::driver::Driver;
 use crate::node::peer_streams::{PeerEvents, PeerStreams};
 use crate::node::status::AbsentNode;
-use crate::node::{FleetError, Invitation, Node, WORKSPACES_DIR, random, spawn, unix_micros};
+use crate::node::{
+    FleetError, GENERATION_FILE, Invitation, Node, WORKSPACES_DIR, random, spawn, unix_micros,
+};
+use crate::private_files;
 use crate::request::{Label, Tenure};
 
 const CONNECT_POLL: Duration = Duration::from_millis(5);
@@ -201,12 +204,13 @@ impl Node {
         let present = self.cassette().trust().and_then(|it| it.members.own_tenure(it.me));
         let is_new = tenure.is_some() && tenure != present;
         let Some(data_dir) = self.inner.data_dir.as_ref().filter(|_| is_new) else { return Ok(()) };
-        match std::fs::remove_dir_all(data_dir.join(WORKSPACES_DIR)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(FleetError::NotRecorded(error.to_string()))
-            }
-            _ => Ok(()),
-        }
+        // Deleting the origins would not do, since a run that is under way writes them back.
+        let renew = || {
+            let dir = data_dir.join(WORKSPACES_DIR);
+            private_files::create_dir_all(&dir)?;
+            private_files::replace_durably(&dir.join(GENERATION_FILE), &random::<16>()?)
+        };
+        renew().map_err(|error| FleetError::NotRecorded(error.to_string()))
     }
 
     /// Without this wait, a request right after joining would not reach the fleet.

@@ -75,6 +75,12 @@ impl<'a> Cache<'a> {
         Ok(())
     }
 
+    /// What the cached runs have read. A path or a terminal may only have tied their replays.
+    pub(crate) fn known_inputs(&self) -> Inputs {
+        let read = self.fingerprints.iter().filter(|(input, _)| input.kind != Kind::Machine);
+        read.map(|(input, found)| (input.clone(), *found)).collect()
+    }
+
     /// Whether the lookup's states have a run to compare with.
     pub(crate) async fn has_earlier_run(&self) -> Result<bool, EvalError> {
         Ok(!self.verdicts_in(&self.states).await?.is_empty())

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::Forgotten;
-use crate::commands::key::input::Kind;
+use crate::commands::key::input::{Input, Kind};
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::record::answer::Manifest;
 use crate::error::EvalError;
@@ -41,6 +41,7 @@ impl Cache<'_> {
             return Ok(Forgotten::Answers(self.cut_off(call, digests).await?));
         }
 
+        digests.extend(self.digests_of_other_places(call).await?);
         let mut parts = self.parts(call, &digests).await?;
         // The cutoff also covers the answers that the caller does not accept.
         let anybody = self.host.accept(Accept::Members);
@@ -58,6 +59,23 @@ impl Cache<'_> {
             return Ok(Forgotten::Refutation { is_cleared: !self.is_flaky() });
         }
         Ok(Forgotten::Answers(answers))
+    }
+
+    /// The [`Trace::inputs_digest`]s of the records here that have the present files of the project,
+    /// but may be tied to the path of another checkout, or to another machine.
+    async fn digests_of_other_places(&self, call: ContentId) -> Result<Vec<Digest>, EvalError> {
+        let has_same_files = |trace: &Trace| {
+            let mut inputs =
+                trace.roots.iter().filter_map(|it| Some((Input::from_root(it)?, it))).peekable();
+            // The marker of a failure names no inputs.
+            inputs.peek().is_some()
+                && inputs
+                    .filter(|(input, _)| is_of_project(input))
+                    .all(|(input, root)| self.fingerprints.get(&input) == Some(&root.fingerprint))
+        };
+        let records = self.host.select(Selection::Of(call)).await?;
+        let traces = records.into_iter().filter_map(|record| record.trace);
+        Ok(traces.filter(has_same_files).filter_map(|trace| trace.inputs_digest()).collect())
     }
 
     /// Returns the ids of the answers that it has retracted.
@@ -80,8 +98,7 @@ impl Cache<'_> {
     /// list of its inputs, that goes for all versions of the files.
     pub(crate) async fn end_unseen_passes(caches: &[Self; 2]) {
         let known = caches.iter().flat_map(|cache| &cache.fingerprints);
-        let portable =
-            known.filter(|(input, _)| !matches!(input.kind, Kind::Variable | Kind::Stamp));
+        let portable = known.filter(|(input, _)| is_of_project(input));
         let inputs = portable.map(|(input, fingerprint)| (input.clone(), *fingerprint));
         let mut inputs = inputs.collect();
         let [alone, nested] = caches;
@@ -167,4 +184,11 @@ impl Cache<'_> {
         }
         Ok(parts)
     }
+}
+
+/// Whether an input tells versions of the project apart, and not checkouts, shells or machines.
+fn is_of_project(input: &Input) -> bool {
+    (input.is_path() || input.kind == Kind::Glob)
+        && input.kind != Kind::Stamp
+        && !input.is_outside()
 }

@@ -69,9 +69,9 @@ impl Cache<'_> {
     /// Signs a failure with all that a flaky command is known to read, and returns its subject.
     /// While that is flaky too, no pass under any key is newer than this failure.
     pub(super) async fn announce_flaky(&self, read: Option<&Inputs>) -> Result<Subject, EvalError> {
-        let all = self.fingerprints.iter().chain(read.into_iter().flatten());
-        let portable = all.filter(|(input, _)| input.kind != Kind::Stamp);
-        let mut inputs: Inputs = portable.map(|(input, it)| (input.clone(), *it)).collect();
+        let mut inputs = self.known_inputs();
+        inputs.extend(read.cloned().unwrap_or_default());
+        inputs.retain(|input, _| input.kind != Kind::Stamp);
         inputs.remove(&input_of_failures());
         failures::sign(self.host, self.question, &self.start, &inputs).await
     }

@@ -229,3 +229,53 @@ fn a_part_of_another_node_is_not_believed_outside_its_fleet() {
     desk.ok(&["leave"]);
     assert_eq!(desk.run(&OTHER_SUITE).out, "ours\n");
 }
+
+#[test]
+fn forget_reaches_the_answers_that_are_tied_to_other_checkouts() {
+    for is_away in [false, true] {
+        let [founder, desk] = office(["", ""]);
+        assert!(desk.behaves("cat source; pwd").edit("1").test(&[]).is_cached());
+        founder.behaves("cat source; pwd").edit("1").wait_for_peers(1);
+        assert!(founder.test(&[]).is_cached() && founder.edit("2").test(&[]).is_cached());
+        if is_away {
+            desk.stop();
+        }
+        founder.edit("1").test(&["--forget"]);
+        if is_away {
+            desk.start(&[&founder]);
+        }
+        wait_for("the end", || desk.attempt(&["run", "--cached-only"], &TEST).code != 0);
+        assert!(founder.edit("2").test(&[]).is_hit());
+    }
+}
+
+#[test]
+fn a_member_forgets_its_answer_of_another_checkout_beside_that_of_a_colleague() {
+    let [founder, desk] = office(["", ""]);
+    assert!(desk.behaves("pwd").test(&[]).is_cached());
+    assert!(founder.behaves("pwd").test(&[]).is_cached());
+    fs::rename(desk.path("project"), desk.path("moved")).expect("moved");
+    let mut forget = desk.home.command(&["run", "--forget", "sh", "test.sh"]);
+    assert!(forget.current_dir(desk.path("moved")).status().expect("it runs").success());
+    fs::rename(desk.path("moved"), desk.path("project")).expect("moved");
+    assert!(!desk.test(&[]).is_hit());
+}
+
+#[test]
+fn a_build_that_outlasts_the_joining_with_a_label_leaves_files_of_unknown_origin() {
+    let (founder, runner) = (Machine::new(""), Machine::new(""));
+    let [began, go] = ["began", "go"].map(|name| runner.path(name));
+    let wait = format!("touch {began}; until [ -e {go} ]; do sleep 0.1; done");
+    runner.behaves(&format!("echo early; {wait}"));
+    let rules = "a b: out\n\t@cat out\nout: test.sh\n\t@sh test.sh > out\n";
+    fs::write(runner.path("project/Makefile"), rules).expect("written");
+    std::thread::scope(|scope| {
+        scope.spawn(|| runner.run(&["make", "a"]));
+        wait_for("the build", || Path::new(&began).exists());
+        runner.join(&founder, &CI);
+        runner.run(&["true"]);
+        fs::write(&go, "").expect("written");
+    });
+    let ended = runner.run(&["make", "b"]);
+    assert!(ended.told.contains("for this directory only"), "{ended:?}");
+}

@@ -106,3 +106,14 @@ fn verify_names_a_missing_symlink_and_an_added_file() {
     let ended = machine.behaves("echo > added").test(&["--verify", "100"]);
     assert!(ended.told.contains("added, link"), "{ended:?}");
 }
+
+#[test]
+fn verify_names_a_file_that_only_one_run_has_rewritten_or_removed() {
+    for (cached, now) in [("echo 2 > source", ":"), ("rm source", ":"), (":", "rm source")] {
+        let machine = Machine::new("");
+        assert!(machine.behaves(&format!("cat source; {cached}")).edit("1").test(&[]).is_cached());
+        machine.behaves(&format!("cat source; {now}")).edit("1");
+        let ended = machine.test(&["--verify", "100"]);
+        assert!(ended.told.contains("those of the cached run: source"), "{cached}: {ended:?}");
+    }
+}
