@@ -112,11 +112,17 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 /// the only writer of this path.
 #[cfg(feature = "node")]
 pub(crate) fn replace_durably(path: &Path, content: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("unfinished");
-    let mut file = options().write(true).create(true).truncate(true).open(&temporary)?;
+    replace_through(&path.with_extension("unfinished"), path, content)
+}
+
+/// The same through this file. If it exists, its space on the disk is used.
+#[cfg(feature = "node")]
+pub(crate) fn replace_through(temporary: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = options().write(true).create(true).truncate(false).open(temporary)?;
     io::Write::write_all(&mut file, content)?;
+    file.set_len(content.len() as u64)?;
     file.sync_all()?;
-    fs::rename(&temporary, path)?;
+    fs::rename(temporary, path)?;
     // Windows cannot open a directory as a file.
     let directory = path.parent().filter(|_| cfg!(unix));
     directory.map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())

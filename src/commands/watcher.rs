@@ -254,6 +254,8 @@ struct ChangedPath {
     before: Digest,
     /// How much the command had seen of it by then.
     exposure: Exposure,
+    /// Its type then, as in a [`ListedEntry`].
+    letter: u8,
 }
 
 /// An existing file in a build tool's cache, or one whose time a build tool asked for.

@@ -145,16 +145,18 @@ pub(crate) fn present() -> Digest {
 pub(crate) type ListedEntry = (OsString, u8);
 
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<ListedEntry>> {
-    let describe = |entry: fs::DirEntry| {
-        let letter = match entry.file_type() {
-            Ok(kind) if kind.is_file() => b'f',
-            Ok(kind) if kind.is_dir() => b'd',
-            Ok(kind) if kind.is_symlink() => b'l',
-            _ => b'?',
-        };
-        (entry.file_name(), letter)
-    };
+    let describe = |entry: fs::DirEntry| (entry.file_name(), letter_of(entry.file_type()));
     fs::read_dir(dir)?.map(|entry| entry.map(describe)).collect()
+}
+
+/// The letter of a [`ListedEntry`].
+pub(crate) fn letter_of(kind: io::Result<fs::FileType>) -> u8 {
+    match kind {
+        Ok(kind) if kind.is_file() => b'f',
+        Ok(kind) if kind.is_dir() => b'd',
+        Ok(kind) if kind.is_symlink() => b'l',
+        _ => b'?',
+    }
 }
 
 /// Lists a directory and fingerprints its entries.

@@ -118,7 +118,7 @@ pub(crate) static COMMIT: OnceLock<String> = OnceLock::new();
 /// The directory in the data directory where commands keep what they know of workspaces.
 #[cfg(feature = "net")]
 pub(crate) const WORKSPACES_DIR: &str = "workspaces";
-/// A file in that directory. It has other bytes after each time that the node has got a label.
+/// A file in that directory. It has the node's label, and bytes that are new with each one.
 #[cfg(feature = "net")]
 pub(crate) const GENERATION_FILE: &str = "generation";
 
@@ -286,6 +286,10 @@ impl Node {
             drop(blocking::block_on(spawn(&self.runtime(), bucket.close())));
         }
         self.inner.stop(false);
+        #[cfg(feature = "net")]
+        if let Err(error) = self.save_refused() {
+            tracing::warn!(%error, "retractions are not saved");
+        }
     }
 
     /// The time of this node, in microseconds since 1970.

@@ -133,7 +133,9 @@ impl Routes {
         if path.starts_with(api::PREFIX) {
             self.api.handle(request).await
         } else if path.starts_with(proxy::PREFIX) {
-            self.proxy.handle(request).await
+            let claim = request.headers().get(proxy::CLAIM_HEADER).and_then(|it| it.to_str().ok());
+            let caller = claim.and_then(|claim| self.api.running_call(claim));
+            self.proxy.handle(request, caller).await
         } else if Dashboard::serves(path) {
             self.dashboard.handle(request).await
         } else if let Some(challenge) = path.strip_prefix(HELLO) {

@@ -8,6 +8,8 @@
 mod ask;
 pub(super) mod command;
 pub(super) mod direct;
+#[cfg(feature = "cli")]
+mod models;
 
 use std::fmt;
 use std::fs;
@@ -51,6 +53,9 @@ pub(super) struct Tracked {
     /// On a tape, which of them it has asked.
     pub(super) chosen: Chosen,
     pub(super) used: UsedAnswers,
+    /// The questions whose answers the model proxy has replayed for it.
+    #[cfg(feature = "cli")]
+    replayed: std::collections::BTreeSet<crate::id::ContentId>,
     /// A tool that it has asked, and whose definition a lookup cannot know.
     pub(super) unknown_tool: Option<String>,
     pub(super) items: Emitted,

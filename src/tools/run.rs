@@ -263,6 +263,11 @@ impl Run {
         if !records {
             return Ok((reply, Err(NotRecorded::Uncacheable("the policy forbids recording"))));
         }
+        // The result may have been paid for, so it is returned in any case.
+        #[cfg(feature = "cli")]
+        if Box::pin(tracked.add_replayed(&self.host)).await.is_err() {
+            tracked.is_volatile = true;
+        }
         self.add_nested_calls(&mut tracked)?;
         if self.class.is_memoised() {
             // A client counts the sleep of its machine too.

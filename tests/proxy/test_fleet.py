@@ -1,12 +1,33 @@
 """One call for a whole fleet, and what its nodes learn."""
 
 import json
+import sys
 import time
 from pathlib import Path
 
 from harness import KEY, PATIENCE, Case, ask, finish, pausing
 
 NODES, CALLERS = 8, 32
+CLIENT = Path(__file__).parents[2] / "clients/python/src"
+# Its arguments are the prompt, whether to stream, and `fail` or whom to accept.
+AGENT = """
+import json, os, sys, urllib.request
+import evalmesh
+
+prompt, stream, mode = sys.argv[1:]
+
+@evalmesh.tool(observed=True, version=1, identity="agent")
+def agent(prompt: str, stream: bool) -> int:
+    print("ran")
+    body = {"model": "m", "messages": [{"role": "user", "content": prompt}], "stream": stream}
+    url = os.environ["OPENAI_BASE_URL"] + "/chat/completions"
+    answer = urllib.request.urlopen(url, json.dumps(body).encode()).read()
+    if mode == "fail":
+        sys.exit()
+    return len(answer)
+
+agent.options(accept="members" if mode == "fail" else mode)(prompt, stream == "stream")
+"""
 
 
 class Fleet(Case):
@@ -59,6 +80,30 @@ class Fleet(Case):
             self.assertEqual(proxy.post(ask(prompt)).status, 200)
             self.assert_calls(calls)
         self.assertEqual(desk.post(ask("one")).body, main.post(ask("one")).body)
+
+    def test_a_tool_is_no_better_than_the_model_calls_within_it(self) -> None:
+        desk, rogue = nodes = [self.home / name for name in ("desk", "rogue")]
+        self.evalmesh("join", "--data", rogue, stdin=self.evalmesh("invite", "--data", desk))
+        self.wait_for_all(nodes)
+        (self.home / "agent.py").write_text(AGENT)
+
+        def runs(node: Path, *words: str) -> bool:
+            command = ("tape", "--", sys.executable, "-B", "agent.py", *words)
+            return "ran" in self.evalmesh(*command, EVALMESH_DATA=str(node), PYTHONPATH=str(CLIENT))
+
+        cases = [(prompt, form) for prompt in ("one", "two") for form in ("stream", "whole")]
+        for case in cases:
+            self.assertTrue(runs(rogue, *case, "fail"))
+            self.assertTrue(runs(desk, *case, "members"))
+            self.assertFalse(runs(desk, *case, "members"))
+        self.assert_calls(4)
+        self.assertTrue(all(runs(desk, *case, "own") for case in cases[:2]))
+        self.assert_calls(6)
+        self.assertFalse(any(runs(desk, *case, "own") for case in cases[:2]))
+        rogue_id = json.loads(self.evalmesh("status", "--format", "json", "--data", rogue))["node"]
+        self.evalmesh("peers", "expel", rogue_id, "--data", desk)
+        self.assertTrue(all(runs(desk, *case, "members") for case in cases[2:]))
+        self.assert_calls(8)
 
     def wait_for_all(self, nodes: list[Path]) -> None:
         deadline = time.monotonic() + PATIENCE

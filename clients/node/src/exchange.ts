@@ -312,6 +312,7 @@ export class Exchange {
     }
     const refresh = headers.length > 0 ? `${process.pid}.${this.#started}` : "1";
     if (this.#isRefresh || this.#renews) headers.push(["x-evalmesh-refresh", refresh]);
+    if (this.#claim) headers.push(["x-evalmesh-claim", this.#claim.id]);
     return headers;
   }
 

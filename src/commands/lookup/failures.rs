@@ -226,13 +226,13 @@ impl<'a> Comparison<'a> {
     ) -> Result<bool, EvalError> {
         let read: List = inputs.iter().map(|(it, sum)| (it.clone(), sum.fingerprint())).collect();
         let (host, read) = (self.host, PassInputs::new(&read));
-        let last = self.refuted.last_failures(pass.topic_in(host));
+        let newest = self.refuted.last_failures(pass.topic_in(host));
         // A node with a label cannot read those lists, and must not wait for their holders.
-        if last.iter().any(|it| !self.refuted.accepts(it)) {
+        if newest.iter().any(|it| !self.refuted.accepts(it)) {
             return Ok(false);
         }
-        self.fetch_from_bucket(pass, &last.iter().collect::<Vec<_>>()).await?;
-        for failure in last {
+        self.fetch_from_bucket(pass, &newest.iter().collect::<Vec<_>>()).await?;
+        for failure in newest {
             let Some(list) = self.fetch_list(host, failure.list, false).await? else {
                 return Ok(false);
             };

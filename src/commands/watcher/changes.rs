@@ -305,18 +305,21 @@ impl Watcher<'_> {
             self.changed_below.insert(path.to_owned());
             return;
         }
+        let letter =
+            crate::memo::state::letter_of(path.symlink_metadata().map(|it| it.file_type()));
         let changed = match self.accessed.get(path) {
             // The command accessed the path earlier, and it was fingerprinted then.
             Some(it) if it.kind == Kind::State => {
-                ChangedPath { before: it.fingerprint, exposure: it.exposure }
+                ChangedPath { before: it.fingerprint, exposure: it.exposure, letter }
             }
             // In a tool's cache it matters only that the file existed, which saves hashing it.
             None if matches!(kind, PathKind::Cache(_)) && path.is_file() => {
-                ChangedPath { before: Digest::of(b"a file"), exposure: Exposure::Nothing }
+                ChangedPath { before: Digest::of(b"a file"), exposure: Exposure::Nothing, letter }
             }
             known => ChangedPath {
                 before: input::of_state(path),
                 exposure: known.map_or(Exposure::Nothing, |it| it.exposure),
+                letter,
             },
         };
         // This is the last chance to notice that another process edited what the command read.

@@ -513,10 +513,20 @@ impl Effects for NodeEffects {
     /// Makes the cassette trust only the answers of these members and of this node, and saves the
     /// membership to disk.
     fn members_changed(&mut self, members: Arc<Members>) {
+        #[cfg(feature = "net")]
+        let labelled_at = self.node.cassette().labelled_at();
         self.node.cassette().set_members(members, self.node.unix_micros());
         self.network.on_members_changed();
         let node = self.node.clone();
         let write_fleet_file = move || {
+            // After a `join` that has failed at its last step, the label comes from peers.
+            #[cfg(feature = "net")]
+            if node.cassette().labelled_at() != labelled_at
+                && let Some(trust) = node.cassette().trust()
+                && let Err(error) = node.prepare_for_label(trust.members.own_tenure(trust.me))
+            {
+                tracing::warn!(%error, "the new label is not noted for workspaces");
+            }
             node.save_labelled_at();
             node.inner.fleet.update(|| node.cassette().trust());
         };

@@ -256,8 +256,28 @@ fn decode(bytes: &[u8]) -> Option<Fleet> {
     (matches!(version, 1..=3) && rest.is_empty()).then_some(fleet)
 }
 
+/// By how much the file can grow at least while the disk is full: about a hundred grants.
+const SPARE_BYTES: usize = 16 << 10;
+
 fn store(path: &Path, fleet: &Fleet) -> io::Result<()> {
-    private_files::replace_durably(path, &encode(fleet).map_err(io::Error::other)?)
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    let (bytes, spare) = (encode(fleet).map_err(io::Error::other)?, path.with_extension("spare"));
+    // Otherwise a node with a full disk would forget an expulsion when it restarts.
+    let stored = match private_files::replace_durably(path, &bytes) {
+        Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+            private_files::replace_through(&spare, path, &bytes).map_err(|_| error)
+        }
+        stored => stored,
+    };
+    let has_room =
+        fs::metadata(&spare).is_ok_and(|it| it.len() >= (bytes.len() + SPARE_BYTES) as u64);
+    if !has_room {
+        // After a full disk, this takes as much as the old file has freed.
+        let zeros = vec![0; bytes.len() + 2 * SPARE_BYTES];
+        let file = private_files::options().write(true).create(true).truncate(false).open(&spare);
+        drop(file.and_then(|mut file| io::Write::write_all(&mut file, &zeros)));
+    }
+    stored
 }
 
 fn encode(fleet: &Fleet) -> postcard::Result<Vec<u8>> {
@@ -291,6 +311,19 @@ mod tests {
 
     fn node(n: u8) -> NodeId {
         Identity::from_seed([n; 32]).node()
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_full_disk_does_not_keep_changes_from_being_saved() {
+        let directory = tempfile::tempdir().expect("a temporary folder");
+        let path = directory.path().join(FILE);
+        store(&path, &Fleet::new(node(0), [7; 32])).unwrap();
+        std::os::unix::fs::symlink("/dev/full", path.with_extension("unfinished")).unwrap();
+        for founder in [1, 2].map(node) {
+            store(&path, &Fleet::new(founder, [7; 32])).unwrap();
+            assert_eq!(load(&path).unwrap().unwrap().founder, founder);
+        }
     }
 
     #[test]

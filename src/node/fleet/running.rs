@@ -19,6 +19,7 @@ mod upkeep;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use self::inviter::Inviter;
 pub(in crate::node) use self::network::start_network;
@@ -84,7 +85,7 @@ impl Node {
         if members.role(me) == Some(Role::Reader) || members.member_until(me).is_some() {
             return Err(FleetError::Reader);
         }
-        let random_failed = |error: std::io::Error| FleetError::NotRecorded(error.to_string());
+        let random_failed = |error: io::Error| FleetError::NotRecorded(error.to_string());
         // The token identifies the invitation. The secret, which all nodes of a fleet need for
         // their handshakes, is used only if this call founds the fleet.
         let (token, new_secret) =
@@ -169,7 +170,8 @@ impl Node {
                     fleet.grants.extend(grants);
                     fleet.labels = labels;
                     let members = Arc::new(fleet.members(me));
-                    node.prepare_for_label(members.own_tenure(me))?;
+                    node.prepare_for_label(members.own_tenure(me))
+                        .map_err(|error| FleetError::NotRecorded(error.to_string()))?;
                     *stored = Some(Fleet { secret, ..fleet });
                     Ok((members, inviter_address))
                 };
@@ -198,19 +200,21 @@ impl Node {
         Ok(self.until_connected(inviter).await?)
     }
 
-    /// Files in workspaces may have been restored from any member's answers. A node that gets a
-    /// label forgets how they were made, so that nothing that is built on them is shared. Blocks.
-    fn prepare_for_label(&self, tenure: Option<Tenure>) -> Result<(), FleetError> {
-        let present = self.cassette().trust().and_then(|it| it.members.own_tenure(it.me));
-        let is_new = tenure.is_some() && tenure != present;
-        let Some(data_dir) = self.inner.data_dir.as_ref().filter(|_| is_new) else { return Ok(()) };
-        // Deleting the origins would not do, since a run that is under way writes them back.
-        let renew = || {
-            let dir = data_dir.join(WORKSPACES_DIR);
-            private_files::create_dir_all(&dir)?;
-            private_files::replace_durably(&dir.join(GENERATION_FILE), &random::<16>()?)
-        };
-        renew().map_err(|error| FleetError::NotRecorded(error.to_string()))
+    /// Files in workspaces may have been restored from any member's answers. A node whose label
+    /// changes forgets how they were made, so that nothing that is built on them is shared. Blocks.
+    pub(in crate::node) fn prepare_for_label(&self, tenure: Option<Tenure>) -> io::Result<()> {
+        let Some(data_dir) = &self.inner.data_dir else { return Ok(()) };
+        let dir = data_dir.join(WORKSPACES_DIR);
+        let mut generation = postcard::to_stdvec(&tenure).map_err(io::Error::other)?;
+        let present = fs::read(dir.join(GENERATION_FILE));
+        if present.map_or(tenure.is_none(), |it| it.starts_with(&generation)) {
+            return Ok(());
+        }
+        // This works on a full disk too. But a run that is under way would write its origins back.
+        drop(fs::remove_dir_all(&dir));
+        generation.extend(random::<16>()?);
+        private_files::create_dir_all(&dir)?;
+        private_files::replace_durably(&dir.join(GENERATION_FILE), &generation)
     }
 
     /// Without this wait, a request right after joining would not reach the fleet.

@@ -63,6 +63,11 @@ impl Api {
         }
     }
 
+    /// The run of a tool for which a client holds this claim.
+    pub(crate) fn running_call(&self, claim: &str) -> Option<crate::tools::Call> {
+        self.calls.claims.get(claim).ok().map(|claim| claim.call.clone())
+    }
+
     /// Answers a request whose path begins with [`PREFIX`].
     pub(crate) async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
         self.route(request).await.unwrap_or_else(|error| error.response())

@@ -26,9 +26,11 @@ use super::refusal::Refusal;
 use super::samples::Sample;
 use super::upstream::Download;
 use crate::client::policy::NotTaped;
+use crate::id::ContentId;
 use crate::live::Events;
 use crate::node::activity::Credit;
 use crate::node::spawn;
+use crate::request::Accept;
 use crate::serve::door::{Body, http};
 use crate::serve::tally::Tally;
 use crate::stream::{Diagnostic, Event};
@@ -69,6 +71,8 @@ struct Exchange {
     tally: Tally,
     /// Why the tape has not taken the answer.
     not_taped: Arc<OnceLock<NotTaped>>,
+    /// The tool that has sent the request.
+    caller: Option<Call>,
 }
 
 pub(super) async fn answer(
@@ -77,7 +81,14 @@ pub(super) async fn answer(
     key: Key,
     sample: Sample,
     outgoing: Outgoing,
+    caller: Option<Call>,
 ) -> Result<Response<Body>, Refusal> {
+    // A tape has no producers.
+    let caller = caller.filter(|_| host.tape_path().is_none());
+    let host = match caller.as_ref().and_then(Call::accepted) {
+        Some(accept) if accept != Accept::Members => host.accept(accept),
+        _ => host,
+    };
     let not_taped = Arc::default();
     let mut exchange = Exchange {
         host: host.reporting_to(Arc::clone(&not_taped)),
@@ -87,6 +98,7 @@ pub(super) async fn answer(
         echo: outgoing.echo.clone(),
         tally,
         not_taped,
+        caller,
     };
     let (sender, mut own) = oneshot::channel();
     let redaction = outgoing
@@ -111,6 +123,7 @@ pub(super) async fn answer(
         };
         match event {
             Some(Event::Chunk(item)) if take(&unsent).is_some() => {
+                exchange.caller.iter().for_each(Call::begin_replay);
                 return Ok(exchange.shared(item, events));
             }
             Some(Event::End(Err(ToolFailure::Missing(_))))
@@ -126,7 +139,11 @@ pub(super) async fn answer(
                         exchange.check_stored(&outcome);
                         exchange.own(own, events).await
                     }
-                    (_, Ok(called)) => Ok(exchange.hit(called.value)),
+                    (_, Ok(called)) => {
+                        exchange.caller.iter().for_each(Call::begin_replay);
+                        exchange.end_replay(called.id);
+                        Ok(exchange.hit(called.value))
+                    }
                     (_, Err(failure)) => Err(exchange.explain(failure, outline.as_deref())),
                 };
             }
@@ -174,6 +191,12 @@ impl Exchange {
         match outline {
             Some(outline) => tool.key(&key.digest.to_string()).stream(&outline.into()),
             None => tool.key(&()).redaction(redaction).stream(&key.request),
+        }
+    }
+
+    fn end_replay(&self, question: Option<ContentId>) {
+        if let Some(caller) = &self.caller {
+            caller.end_replay(question);
         }
     }
 
@@ -259,12 +282,15 @@ impl Exchange {
                 }
                 text(self.restored(std::mem::take(&mut begun)))
             }
-            Event::End(Ok(Called { value, .. })) if value.stream => {
+            Event::End(Ok(Called { value, id, .. })) if value.stream => {
+                self.end_replay(id);
                 self.avoid(value.tokens);
                 text(self.restored(std::mem::take(&mut begun)) + &self.restored(value.body))
             }
             Event::End(_) | Event::Diagnostic(Diagnostic::Mismatch | Diagnostic::WrongItem(_)) => {
                 self.sample.give_back();
+                // The tool may try again.
+                self.end_replay(None);
                 break_off(&shared_call_failed())
             }
             Event::Started(_) | Event::Diagnostic(_) => stream::empty().boxed(),

@@ -56,9 +56,12 @@ use crate::error::EvalError;
 use crate::id::Digest;
 use crate::serve::door::{Body, Purpose, http};
 use crate::serve::tally::Tally;
+use crate::tools::Call;
 
 /// How the paths of the proxy begin.
 pub(crate) const PREFIX: &str = "/proxy/";
+/// In a request: the claim of the tool that sends it.
+pub(crate) const CLAIM_HEADER: &str = "x-evalmesh-claim";
 /// In a response: `hit`, `miss` or `bypass`.
 const CACHE_HEADER: &str = "x-evalmesh-cache";
 /// In a request or a response: the number of the sample.
@@ -110,12 +113,16 @@ impl Proxy {
         }
     }
 
-    /// Answers a request whose path begins with [`PREFIX`].
-    pub(crate) async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
-        self.route(request).await.unwrap_or_else(|refusal| refusal.response())
+    /// Answers a request whose path begins with [`PREFIX`]. `caller` is the tool that sends it.
+    pub(crate) async fn handle(
+        &self,
+        request: Request<Incoming>,
+        caller: Option<Call>,
+    ) -> Response<Body> {
+        self.route(request, caller).await.unwrap_or_else(|refusal| refusal.response())
     }
 
-    async fn route(&self, request: Request<Incoming>) -> Responded {
+    async fn route(&self, request: Request<Incoming>, caller: Option<Call>) -> Responded {
         let (mut head, body) = request.into_parts();
         let uri = std::mem::take(&mut head.uri);
         let path = uri.path().strip_prefix(PREFIX).unwrap_or_default();
@@ -196,7 +203,7 @@ impl Proxy {
         let (timeout, choices) = (session.timeout, key.choices());
         let outgoing =
             Outgoing { endpoint, head, body, timeout, credentials, choices, is_taped, echo };
-        answer::answer(host, self.tally.clone(), key, sample, outgoing).await
+        answer::answer(host, self.tally.clone(), key, sample, outgoing, caller).await
     }
 
     fn run(&self, segment: &str, session: &Session) -> Run {

@@ -67,6 +67,19 @@ impl Machine {
         wait_for(output, || self.attempt(&["run", "--cached-only"], line).out == output);
     }
 
+    /// A limit on the size of files stands for a full disk, if its signal is ignored.
+    fn start_for_full_disk(&self) {
+        let mut start = crate::support::command("sh");
+        start.args(["-c", "trap '' XFSZ; exec \"$0\" invite", env!("CARGO_BIN_EXE_evalmesh")]);
+        assert!(start.env("EVALMESH_DATA", self.path("data")).output().is_ok());
+    }
+
+    fn limit_files(&self, bytes: &str) {
+        let mut prlimit = crate::support::command("prlimit");
+        prlimit.args([format!("--pid={}", self.status()["pid"]), format!("--fsize={bytes}:")]);
+        assert!(prlimit.status().expect("prlimit runs").success());
+    }
+
     /// The ids that `flaky` lists, once there are so many.
     fn wait_for_flaky(&self, count: usize) -> Vec<String> {
         let ids = || -> Vec<_> {
@@ -216,19 +229,11 @@ fn a_refuted_pass_takes_its_tests_along() {
 #[test]
 fn a_node_whose_disk_is_full_refutes_and_saves_that_later() {
     let machine = Machine::new("");
-    // A limit on the size of files stands for a full disk, if its signal is ignored.
-    let mut start = crate::support::command("sh");
-    start.args(["-c", "trap '' XFSZ; exec \"$0\" invite", env!("CARGO_BIN_EXE_evalmesh")]);
-    assert!(start.env("EVALMESH_DATA", machine.path("data")).output().is_ok());
-    let limit = |bytes: &str| {
-        let mut prlimit = crate::support::command("prlimit");
-        prlimit.args([format!("--pid={}", machine.status()["pid"]), format!("--fsize={bytes}:")]);
-        assert!(prlimit.status().expect("prlimit runs").success());
-    };
+    machine.start_for_full_disk();
     assert!(machine.behaves("true").test(&[]).is_cached());
-    limit("0");
+    machine.limit_files("0");
     assert_eq!(machine.behaves("exit 1").test(&["--fresh"]).code, 1);
-    limit("unlimited");
+    machine.limit_files("unlimited");
     machine.wait_for_flaky(1);
     let is_saved = |path: &PathBuf| {
         path.ends_with("retractions") && path.metadata().is_ok_and(|it| it.len() > 100)

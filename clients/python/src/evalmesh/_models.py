@@ -33,7 +33,7 @@ _MAY_BE_SECRET = re.compile(
 _URL_WITH_USER = re.compile("://[^/]*@|(password|key)=", re.IGNORECASE)
 _SECRET_FIELD = re.compile("(password|(^|_)pass|pwd|secret|api_?key|_token)$", re.IGNORECASE)
 _MAX_FIELDS = 100
-_CALL, _REFRESH = "x-evalmesh-call", "x-evalmesh-refresh"
+_CALL, _CLAIM, _REFRESH = "x-evalmesh-call", "x-evalmesh-claim", "x-evalmesh-refresh"
 _AZURE_ORIGIN = "openai.azure_auth_origin"
 _NEVER_CACHED = ("volatile", "effectful")
 # The running tools whose model calls must be new ones.
@@ -135,6 +135,8 @@ def _headers_of(exchange: Any) -> dict[str, str]:
         # Without the tool's code, so that an edit keeps the answers to unchanged prompts.
         call = to_json([exchange.tool.name, request["arguments"], sample])
         headers[_CALL] = hashlib.sha256(call.encode(errors="replace")).hexdigest()[:16]
+    if claim := exchange._claim:
+        headers[_CLAIM] = claim[1]
     if _is_refresh(exchange):
         headers[_REFRESH] = f"{exchange.process}.{exchange.began}" if _CALL in headers else "1"
     return headers

@@ -5,16 +5,19 @@
 //! that can be found are also retracted by name, for older nodes and for the commands around them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::Forgotten;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::record::answer::Manifest;
+use crate::commands::workspace::git;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::entry;
 use crate::memo::refuted::UsedPart;
+use crate::memo::state::BaseDirs;
 use crate::node::control::calls;
 use crate::node::forget::CallResults;
 use crate::node::trust::PartAnswer;
@@ -61,16 +64,17 @@ impl Cache<'_> {
         Ok(Forgotten::Answers(answers))
     }
 
-    /// The [`Trace::inputs_digest`]s of the records here that have the present files of the project,
-    /// but may be tied to the path of another checkout, or to another machine.
+    /// The [`Trace::inputs_digest`]s of the records here that have the present [`Sources`], but may
+    /// be tied to another checkout or machine.
     async fn digests_of_other_places(&self, call: ContentId) -> Result<Vec<Digest>, EvalError> {
+        let sources = Sources::of(&self.question.dirs);
         let has_same_files = |trace: &Trace| {
             let mut inputs =
                 trace.roots.iter().filter_map(|it| Some((Input::from_root(it)?, it))).peekable();
             // The marker of a failure names no inputs.
             inputs.peek().is_some()
                 && inputs
-                    .filter(|(input, _)| is_of_project(input))
+                    .filter(|(input, _)| sources.contain(input))
                     .all(|(input, root)| self.fingerprints.get(&input) == Some(&root.fingerprint))
         };
         let records = self.host.select(Selection::Of(call)).await?;
@@ -98,7 +102,8 @@ impl Cache<'_> {
     /// list of its inputs, that goes for all versions of the files.
     pub(crate) async fn end_unseen_passes(caches: &[Self; 2]) {
         let known = caches.iter().flat_map(|cache| &cache.fingerprints);
-        let portable = known.filter(|(input, _)| is_of_project(input));
+        let sources = Sources::of(&caches[0].question.dirs);
+        let portable = known.filter(|(input, _)| sources.contain(input));
         let inputs = portable.map(|(input, fingerprint)| (input.clone(), *fingerprint));
         let mut inputs = inputs.collect();
         let [alone, nested] = caches;
@@ -186,9 +191,27 @@ impl Cache<'_> {
     }
 }
 
-/// Whether an input tells versions of the project apart, and not checkouts, shells or machines.
-fn is_of_project(input: &Input) -> bool {
-    (input.is_path() || input.kind == Kind::Glob)
-        && input.kind != Kind::Stamp
-        && !input.is_outside()
+/// The inputs that tell versions of a project apart, and not its checkouts, shells or machines.
+struct Sources<'a> {
+    dirs: &'a BaseDirs,
+    /// The files that git tracks. Without any, all paths in the project count.
+    tracked: BTreeSet<PathBuf>,
+}
+
+impl<'a> Sources<'a> {
+    fn of(dirs: &'a BaseDirs) -> Self {
+        let files = git::files(&dirs.workspace).unwrap_or_default();
+        let tracked = files.into_iter().filter(|(_, is_tracked)| *is_tracked);
+        Self { dirs, tracked: tracked.map(|(path, _)| path).collect() }
+    }
+
+    fn contain(&self, input: &Input) -> bool {
+        if !input.is_path() || input.kind == Kind::Stamp || input.is_outside() {
+            return false;
+        }
+        if self.tracked.is_empty() {
+            return !input.is_within(|name| name == b".git");
+        }
+        self.tracked.contains(&self.dirs.path(input.subject()))
+    }
 }

@@ -1,6 +1,6 @@
 //! Makes inputs of the directories that a command listed.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -65,18 +65,20 @@ impl Watcher<'_> {
         }
     }
 
-    /// The entries of listed directories that the command created or removed, if only for a while.
+    /// The entries of listed directories that the command created or removed, if only for a while,
+    /// or had given another type by then.
     fn listed_changes(&self) -> impl Iterator<Item = (&PathBuf, &ChangedPath)> {
-        let mut names: HashMap<&Path, HashSet<_>> = HashMap::new();
+        let mut names: HashMap<&Path, HashMap<_, _>> = HashMap::new();
         self.changed.iter().filter(move |(path, changed)| {
             let listed = path.parent().and_then(|dir| self.listed.get_key_value(dir));
             let Some((dir, listing)) = listed else { return false };
-            let listed_names =
-                || listing.entries.iter().map(|(name, _)| name.as_os_str()).collect();
+            let listed_names = || {
+                listing.entries.iter().map(|(name, letter)| (name.as_os_str(), *letter)).collect()
+            };
             let names = names.entry(dir).or_insert_with(listed_names);
             input::is_absent(changed.before)
                 || !exists(path)
-                || !path.file_name().is_some_and(|name| names.contains(name))
+                || path.file_name().and_then(|name| names.get(name)) != Some(&changed.letter)
         })
     }
 }

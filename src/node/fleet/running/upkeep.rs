@@ -95,7 +95,7 @@ impl MachineList {
 
 impl Node {
     /// Writes what a full disk has refused. Blocks.
-    fn save_refused(&self) -> std::io::Result<()> {
+    pub(in crate::node) fn save_refused(&self) -> std::io::Result<()> {
         if self.inner.fleet.is_behind.load(std::sync::atomic::Ordering::SeqCst) {
             self.inner.fleet.update(|| self.cassette().trust());
         }

@@ -279,3 +279,42 @@ fn a_build_that_outlasts_the_joining_with_a_label_leaves_files_of_unknown_origin
     let ended = runner.run(&["make", "b"]);
     assert!(ended.told.contains("for this directory only"), "{ended:?}");
 }
+
+#[test]
+fn forget_reaches_another_clone_whatever_its_untracked_files_are() {
+    let [founder, desk] = office(["", ""]);
+    for (machine, name) in [(&desk, "desk"), (&founder, "founder")] {
+        machine.behaves("git config user.name; cat source untracked").edit("1");
+        let script = format!(
+            "git init -q; git add source; git config user.name {name}; echo {name} > untracked"
+        );
+        let mut git = crate::support::command("sh");
+        let made = git.args(["-ec", &script]).current_dir(machine.path("project")).status();
+        assert!(made.expect("it runs").success() && machine.test(&[]).is_cached());
+    }
+    desk.edit("2");
+    assert!(desk.test(&[]).is_cached());
+    desk.stop();
+    founder.test(&["--forget"]);
+    desk.start(&[&founder]);
+    wait_for("the end", || !desk.edit("1").is_green(&[]));
+    assert!(desk.edit("2").is_green(&[]));
+}
+
+#[test]
+fn a_label_that_comes_from_peers_after_a_failed_join_covers_no_earlier_files() {
+    let (founder, runner) = (Machine::new(""), Machine::new(""));
+    runner.start_for_full_disk();
+    runner.join(&founder, &[]);
+    let rules = "a b: out\n\t@cat out\nout: test.sh\n\t@sh test.sh > out\n";
+    fs::write(runner.behaves("echo early").path("project/Makefile"), rules).expect("written");
+    assert!(runner.run(&["make", "a"]).is_cached());
+    runner.limit_files("0");
+    let invitation = founder.ok(&["invite", "--label", "ci"]).0;
+    let joined = runner.home.command(&["join"]).env("EVALMESH_INVITATION", invitation).output();
+    assert!(!joined.expect("it runs").status.success());
+    runner.limit_files("unlimited");
+    wait_for("the label", || runner.status()["label"] == "ci");
+    let ended = runner.run(&["make", "b"]);
+    assert!(!ended.is_cached(), "{ended:?}");
+}

@@ -117,3 +117,12 @@ fn verify_names_a_file_that_only_one_run_has_rewritten_or_removed() {
         assert!(ended.told.contains("those of the cached run: source"), "{cached}: {ended:?}");
     }
 }
+
+#[test]
+fn a_failure_that_has_changed_the_type_of_a_listed_file_ends_the_pass() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("ls").edit("1").test(&[]).is_cached());
+    machine.behaves("ln -sf state source; ls; exit 1").test(&["--verify", "100"]);
+    fs::remove_file(machine.path("project/source")).expect("removed");
+    assert!(!machine.edit("1").is_green(&[]));
+}
