@@ -78,7 +78,9 @@ pub(super) fn init_for_run() {
 }
 
 fn install(filter: EnvFilter, writer: BoxMakeWriter, format: Format) {
-    let logger = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
+    // It would report a failed write with `eprintln!`, which panics if that is on a full disk too.
+    let logger = tracing_subscriber::fmt().log_internal_errors(false);
+    let logger = logger.with_env_filter(filter).with_writer(writer);
     // This fails only if a program that offers the command line has a log of its own.
     drop(match format {
         Format::Text => logger.with_ansi(io::stderr().is_terminal()).with_target(false).try_init(),

@@ -71,6 +71,10 @@ pub(super) fn execute(
     let (end, cost, tool_variables) = (writes.mark(), watcher.cost(), watcher.tool_variables());
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
     let used_parts = std::mem::take(&mut parts.used);
+    if parts.has_flaky {
+        let subjects = used_parts.iter().filter_map(|part| part.subject);
+        history.save_flaky_parts(question.key(), subjects.collect());
+    }
     let crash = crash_status(ended.status);
     let failed_on = (ended.is_observed && !ended.status.success()).then(|| watcher.inputs_seen());
     let classify = || {

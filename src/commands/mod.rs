@@ -51,6 +51,7 @@ pub(crate) use self::key::question::{NESTED_RUN_VAR, Question, TurnOptions};
 pub(crate) use self::key::search_path::{
     WRAPPER_DIR_MARKER, find_program, is_program, without_shims,
 };
+pub(crate) use self::lookup::cache::forget_parts;
 use self::lookup::cache::{Cache, ListId};
 use self::lookup::test_files::Notes;
 use self::lookup::turn::{self, Turn};
@@ -237,8 +238,8 @@ async fn steps(
     // 4. Commit, or abandon.
     let is_unwritable =
         matches!(cache.declined, Some(Unreplayable::Unwritable(_))) || parts.was_unwritable();
-    let answer =
-        if is_unwritable && !status.success() { Err(Unrecordable::Unwritable) } else { answer };
+    // Even a pass may have written only a part of its files there.
+    let answer = if is_unwritable { Err(Unrecordable::Unwritable) } else { answer };
     let kept = Box::pin(commit(cache, &history, answer, execution.failed_on, status));
     let kept =
         timeout(RECORD_TIMEOUT, kept).await.unwrap_or_else(|_| Err(Unrecordable::silent_node()));
@@ -416,6 +417,10 @@ pub(crate) async fn forget(
                 Forgotten::Refutation { is_cleared: true } => flaky = flaky.or(Some(forgotten)),
             }
         }
+    }
+    let flaky_parts = history.flaky_parts(question.key());
+    if !flaky_parts.is_empty() {
+        host.call_if_known(calls::clear_refutations(flaky_parts)).await?;
     }
     // A member does not take the answers of others from the fleet, as far as it knows of them.
     let foreign = host.call_if_known(calls::retracted_here_only(all.clone())).await?;

@@ -123,6 +123,8 @@ struct Request {
 struct Wanted {
     /// `false` for the backlog.
     is_new: bool,
+    /// Whether it is new and small. A large answer is of no use without the lists that lead to it.
+    is_quick: bool,
     is_observed: bool,
     cost_micros: u64,
     answer: ListedAnswer,
@@ -482,6 +484,7 @@ impl Fabric {
         source.left_out += too_large.len() as u64;
         source.queue.extend(fitting.into_iter().map(|answer| Wanted {
             is_new,
+            is_quick: is_new && answer.bytes <= SMALL_ANSWER,
             is_observed: answer.observed_at.is_some(),
             cost_micros: answer.cost_micros,
             answer,

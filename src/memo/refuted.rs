@@ -17,7 +17,7 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Finding, ListHash, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::{CLOCK_MARGIN_MICROS, Disagreement, FailedRun, Statements};
-use crate::node::trust::{PartAnswer, Producer};
+use crate::node::trust::{PartAnswer, Producer, Sponsor};
 use crate::record::Record;
 use crate::request::{Class, Code, Engine, Program, Request, Terms};
 
@@ -167,15 +167,18 @@ pub(crate) struct UsedPart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Supplier {
     producer: Producer,
-    /// The founder of the fleet, outside of which nobody knows whether it was expelled. `None` if
-    /// the run was on the producer itself.
-    fleet: Option<NodeId>,
+    /// `None` if the run was on the producer itself.
+    sponsor: Option<Sponsor>,
 }
 
 impl Supplier {
     /// The other nodes that these parts have come from.
     pub(crate) fn of(parts: &[UsedPart]) -> BTreeSet<Self> {
-        parts.iter().filter_map(|part| part.replayed_from).filter(|it| it.fleet.is_some()).collect()
+        parts
+            .iter()
+            .filter_map(|part| part.replayed_from)
+            .filter(|it| it.sponsor.is_some())
+            .collect()
     }
 
     /// Stands for the generated files that earlier runs have restored from this node.
@@ -199,18 +202,18 @@ impl Host {
 
     pub(crate) async fn supplier_of(&self, record: &Record) -> Result<Supplier, EvalError> {
         let producer = Producer { node: record.producer, tenure: record.tenure() };
-        let fleet = self.call_if_known(calls::founder(Some(producer.node))).await?.flatten();
-        Ok(Supplier { producer, fleet })
+        let sponsor = self.call_if_known(calls::sponsor(producer.node)).await?.flatten();
+        Ok(Supplier { producer, sponsor })
     }
 
     /// Whether this caller would have used these parts too.
     pub(crate) async fn accepts_all(&self, parts: &[UsedPart]) -> Result<bool, EvalError> {
-        let others = Supplier::of(parts);
-        if !others.is_empty() {
-            let fleet = self.call_if_known(calls::founder(None)).await?.flatten();
-            if others.iter().any(|it| it.fleet != fleet) {
-                return Ok(false);
-            }
+        let sponsors: BTreeSet<_> =
+            parts.iter().filter_map(|it| it.replayed_from?.sponsor).collect();
+        if !sponsors.is_empty()
+            && self.call_if_known(calls::are_members(sponsors)).await? != Some(true)
+        {
+            return Ok(false);
         }
         let producers: BTreeSet<_> =
             parts.iter().filter_map(|part| Some(part.replayed_from?.producer)).collect();

@@ -59,10 +59,10 @@ pub(crate) enum TrustCall {
     HasRetraction(ContentId),
     /// When the accepted record was made. The record itself may list thousands of inputs.
     AcceptedTime(ContentId, Option<Accept>),
-    /// The founder of the node's fleet, if it has one and is not the node with this id.
-    Founder {
-        unless: Option<NodeId>,
-    },
+    /// That of this producer, unless it is the node itself.
+    Sponsor(NodeId),
+    /// Whether all are still members of the node's fleet.
+    AreMembers(BTreeSet<Sponsor>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ pub(crate) enum TrustResponse {
     AnyRetracted(bool),
     Setting(Accept),
     Time(Option<AnswerTime>),
-    Founder(Option<NodeId>),
+    Sponsor(Option<Sponsor>),
 }
 
 /// The digest of a record's answer, with [`Record::made_at`].
@@ -102,6 +102,15 @@ impl AnswerTime {
 pub(crate) struct Producer {
     pub(crate) node: NodeId,
     pub(crate) tenure: Option<Tenure>,
+}
+
+/// The lasting member that a producer is, or that has invited it. Nothing else tells later whether a
+/// short-lived member has ended, or has gone with an expelled one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Sponsor {
+    node: NodeId,
+    /// Names the fleet.
+    founder: NodeId,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,10 +156,10 @@ impl Node {
                 let has = self.run_blocking(move || Ok(node.cassette().has_signed_retraction(id)));
                 TrustResponse::AnyRetracted(has.await?)
             }
-            TrustCall::Founder { unless } => {
-                let founder = self.run_blocking(move || Ok(node.founder())).await?;
-                TrustResponse::Founder(founder.filter(|_| unless != Some(self.id())))
-            }
+            TrustCall::Sponsor(producer) => TrustResponse::Sponsor(self.sponsor_of(producer)),
+            TrustCall::AreMembers(sponsors) => TrustResponse::Accepts(
+                self.run_blocking(move || Ok(node.are_members(&sponsors))).await?,
+            ),
             TrustCall::Setting => TrustResponse::Setting(self.inner.accept.clone()),
             TrustCall::Reported => TrustResponse::Disagreements(self.disagreements().await?),
             TrustCall::Refute(findings) => {
@@ -196,10 +205,20 @@ impl Node {
         self.cassette().refutations(Some(topics), self.unix_micros()).counting_for(accept)
     }
 
+    fn sponsor_of(&self, producer: NodeId) -> Option<Sponsor> {
+        let members = self.cassette().trust().filter(|_| producer != self.id())?.members;
+        let node = members.inviter_of_short_lived(producer).unwrap_or(producer);
+        Some(Sponsor { node, founder: members.founder() })
+    }
+
     /// Blocks while the file `fleet` is written.
-    fn founder(&self) -> Option<NodeId> {
-        let founder = self.cassette().trust()?.members.founder();
-        (founder != self.id() || self.inner.fleet.read().is_some()).then_some(founder)
+    fn are_members(&self, sponsors: &BTreeSet<Sponsor>) -> bool {
+        let Some(members) = self.cassette().trust().map(|it| it.members) else { return false };
+        // A founder that has left is still the founder of its fleet of one.
+        let is_in_fleet = members.founder() != self.id() || self.inner.fleet.read().is_some();
+        let is_member =
+            |it: &Sponsor| it.founder == members.founder() && members.is_member(it.node);
+        is_in_fleet && sponsors.iter().all(is_member)
     }
 
     fn unknown_labels(&self, accept: &Accept) -> Vec<Label> {

@@ -9,7 +9,7 @@ mod ask;
 pub(super) mod command;
 pub(super) mod direct;
 #[cfg(feature = "cli")]
-mod models;
+mod served;
 
 use std::fmt;
 use std::fs;
@@ -53,9 +53,11 @@ pub(super) struct Tracked {
     /// On a tape, which of them it has asked.
     pub(super) chosen: Chosen,
     pub(super) used: UsedAnswers,
-    /// The questions whose answers the model proxy has replayed for it.
+    /// The questions and answers of its model calls and programs; see `served`.
     #[cfg(feature = "cli")]
-    replayed: std::collections::BTreeSet<crate::id::ContentId>,
+    served: std::collections::BTreeSet<(crate::id::ContentId, Digest)>,
+    /// Whether one of those has not been computed for it.
+    was_served: bool,
     /// A tool that it has asked, and whose definition a lookup cannot know.
     pub(super) unknown_tool: Option<String>,
     pub(super) items: Emitted,
@@ -83,7 +85,7 @@ impl Tracked {
     }
 
     pub(super) fn has_asked(&self) -> bool {
-        !self.used.answers.is_empty() || self.has_unknown_inputs
+        !self.used.answers.is_empty() || self.has_unknown_inputs || self.was_served
     }
 
     /// Ends a call. One that outlives its tool finds the count reset.

@@ -265,7 +265,7 @@ impl Run {
         }
         // The result may have been paid for, so it is returned in any case.
         #[cfg(feature = "cli")]
-        if Box::pin(tracked.add_replayed(&self.host)).await.is_err() {
+        if Box::pin(tracked.add_served(&self.host)).await.is_err() {
             tracked.is_volatile = true;
         }
         self.add_nested_calls(&mut tracked)?;

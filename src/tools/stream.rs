@@ -1,6 +1,6 @@
 //! The items of tools: [`Call::emit`] writes them, and [`Tool::stream`] reads them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::{FutureExt, StreamExt, future, stream};
 use serde::Serialize;
@@ -14,6 +14,7 @@ use super::question::Answered;
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
 use crate::client::stream_reader::{Reading, Source, TIMELINE_WAIT};
 use crate::error::EvalError;
+use crate::id::Digest;
 use crate::live::{Control, Events};
 use crate::stream::{Channel, Chunk, Diagnostic, Event, Limits, Metadata, Profile};
 
@@ -46,7 +47,7 @@ where
         &self,
         arguments: &A,
     ) -> Events<I, Returned<T, E>> {
-        self.direct_events(arguments, false)
+        self.direct_events(arguments, false, None)
     }
 
     /// As [`Self::stream`], but a hit gives its items at the pace at which they were emitted.
@@ -54,18 +55,29 @@ where
         &self,
         arguments: &A,
     ) -> Events<I, Returned<T, E>> {
-        self.direct_events(arguments, true)
+        self.direct_events(arguments, true, None)
     }
 
-    fn direct_events<I: DeserializeOwned + Send + 'static>(
+    /// `digest` is set to that of the result with its items, before the stream ends.
+    pub(crate) fn direct_events<I: DeserializeOwned + Send + 'static>(
         &self,
         arguments: &A,
         is_paced: bool,
+        digest: Option<Arc<OnceLock<Digest>>>,
     ) -> Events<I, Returned<T, E>> {
         let (arguments, caller) = (Encoded::new(arguments), Caller::current());
         caller.begin_stream();
         let reader = caller.clone();
-        let answering = |tool| async move { caller.answer(&tool, arguments?).await }.boxed();
+        let answering = |tool| {
+            async move {
+                let answered = caller.answer(&tool, arguments?).await?;
+                if let Some(digest) = digest {
+                    digest.get_or_init(|| answered.0.answer());
+                }
+                Ok(answered)
+            }
+            .boxed()
+        };
         let Events { events, control } = self.events(answering, is_paced);
         Events { events: events.inspect(move |event| reader.see(event)).boxed(), control }
     }

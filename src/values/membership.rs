@@ -139,8 +139,9 @@ pub enum NotAdmitted {
     /// The fleet has as many members as it can have.
     #[error("the fleet is full")]
     Full,
-    /// A member cannot become a reader, since its earlier answers would still be trusted.
-    #[error("it is a member already, and a member does not become a reader")]
+    /// A member cannot become a reader, since its earlier answers would still be trusted. Nor can
+    /// a lasting one get a short-lived label from its own inviter.
+    #[error("it is a member already, and a member does not become a reader or short-lived")]
     IsMember,
     /// The node that made the invitation cannot write its file, for example because the disk is
     /// full.
@@ -254,6 +255,12 @@ impl Members {
     /// Whether a node is a member that is expected to come back when it is away.
     pub(crate) fn is_lasting_member(&self, node: NodeId) -> bool {
         self.access(node) == Some(Role::Member) && !self.short_lived.contains_key(&node)
+    }
+
+    /// `None` for all other nodes.
+    pub(crate) fn inviter_of_short_lived(&self, node: NodeId) -> Option<NodeId> {
+        let admission = self.admissions.get(&node).filter(|_| self.short_lived.contains_key(&node));
+        admission.map(|it| it.invited_by)
     }
 
     /// The subjects of all revocations.

@@ -63,7 +63,8 @@ function ask(job: Job): unknown[] {
   noteProgram(job.module, job.options, job.inputs);
   const { port, state } = (link ??= startWorker());
   Atomics.store(state, 0, SENT);
-  port.postMessage({ ...job, options: { ...job.options, accept: running()?.accept } });
+  const ofTool = { accept: running()?.accept, claim: running()?.claimId };
+  port.postMessage({ ...job, options: { ...job.options, ...ofTool } });
   if (Atomics.wait(state, 0, SENT, START_MILLIS) === "timed-out") {
     link = undefined;
     port.close();

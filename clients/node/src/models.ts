@@ -50,6 +50,8 @@ function announce(path: string, addHeader: (name: string, value: string) => void
   if (!PROXY.test(path)) return;
   const sender = running() as Sender | undefined;
   for (const [name, value] of sender?.modelHeaders?.() ?? []) addHeader(name, value);
+  const accept = running()?.accept;
+  if (accept) addHeader("x-evalmesh-accept", accept);
   const { EVALMESH_API_URL: url, EVALMESH_API_TOKEN: token, EVALMESH_TAPE: tape } = process.env;
   if (url && token) void tellSecrets({ url, token }, tape);
 }

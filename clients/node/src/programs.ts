@@ -129,7 +129,11 @@ async function* outcomes(
 
 /** The events of a program up to and including `end`, apart from warnings and errors. */
 export async function* events(path: string, request: object): AsyncGenerator<Event, void> {
-  const response = await start(path, { accept: running()?.accept, ...request }).catch(asLost);
+  const tool = running();
+  // The worker of a blocking call has no tool, and gets these two among the options.
+  const { claim = tool?.claimId, ...fields } = request as { claim?: string };
+  const target = claim ? `${path}?claim=${claim}` : path;
+  const response = await start(target, { accept: tool?.accept, ...fields }).catch(asLost);
   try {
     for (let event: Event | undefined; event?.name !== "end"; ) {
       event = await response.event().catch(asLost);

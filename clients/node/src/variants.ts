@@ -29,6 +29,7 @@ export interface Run {
   readonly strays: Strays;
   /** Its own `accept`, or else that of its caller. */
   readonly accept: string | undefined;
+  readonly claimId: string | undefined;
   /** Whether it is that run, or is nested in it. */
   isWithin(run: Run): boolean;
   /** The function has used something that cannot be tracked. */

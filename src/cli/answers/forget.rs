@@ -11,12 +11,13 @@ use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, note, print_text, runtime};
 use crate::client::Host;
 #[cfg(unix)]
-use crate::commands::input_name;
+use crate::commands::{forget_parts, input_name};
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::membership::Role;
 use crate::node::control::calls;
 use crate::node::fleet::machines::Standing;
+use crate::request::Accept;
 use crate::tools::Forget;
 
 /// How many different answers to one question are fetched in order to retract them.
@@ -64,20 +65,27 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
             node.close().await;
             return refuted::report(is_cleared);
         }
-        let earlier = retract_for_commands(&node, args, &what).await?;
+        // The answer may be one that this node would not use itself.
+        let of_anybody = node.accept(Accept::Members);
+        let earlier = retract_for_commands(&of_anybody, args, &what).await?;
         let outcome =
-            retract(&node, what, earlier, args.id.filter(|_| !args.only_dependants)).await;
+            retract(&of_anybody, what, earlier, args.id.filter(|_| !args.only_dependants)).await;
+        drop(of_anybody);
         node.close().await;
         outcome.map(|()| exit::OK)
     })
 }
 
-/// Commands name a path relative to their project or the home directory, unlike tools.
+/// Commands have parts, and name a path relative to their project or the home directory.
 async fn retract_for_commands(
     node: &Host,
     args: &Args,
     for_tools: &Forget,
 ) -> Result<Vec<ContentId>, EvalError> {
+    #[cfg(unix)]
+    if let Some(id) = args.id.filter(|_| !args.only_dependants) {
+        return forget_parts(node, id).await;
+    }
     #[cfg(not(unix))]
     let input_name = |_, _| None;
     let what = args.path.as_ref().and_then(|path| input_name(&args.dir, path)).map(Forget::Read);

@@ -203,8 +203,8 @@ impl Directory {
                 let record = self.record_of(id).ok_or(io::ErrorKind::NotFound)?;
                 TrustResponse::Time(Some(AnswerTime::of(&record)))
             }
-            TrustCall::Founder { .. } => TrustResponse::Founder(None),
-            TrustCall::Accepts(..) => TrustResponse::Accepts(true),
+            TrustCall::Sponsor(_) => TrustResponse::Sponsor(None),
+            TrustCall::Accepts(..) | TrustCall::AreMembers(_) => TrustResponse::Accepts(true),
             TrustCall::UsableLabels => TrustResponse::UsableLabels(vec![None]),
             TrustCall::Invite { .. }
             | TrustCall::Labels

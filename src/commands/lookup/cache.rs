@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::before::Before;
 use self::bucket::BucketIndex;
 use self::conflicts::FAILED_ONCE;
+pub(crate) use self::forget::forget_parts;
 use self::outputs::Outputs;
 use super::download::Downloads;
 use super::failures::{self, Fingerprints};

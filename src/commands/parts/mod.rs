@@ -441,7 +441,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.on_untracked(Untracked::Signal);
         }
         let question = Arc::clone(running.question());
-        if end.code != Some(0) && self.tally.was_unwritable() {
+        if self.tally.was_unwritable() {
             return self.store.decline(question.label(), Unrecordable::Unwritable);
         }
         let is_test_file = question.test_file().is_some();
@@ -468,7 +468,8 @@ impl<'a, 'w> Parts<'a, 'w> {
         }
         let End { code, has_crashed, .. } = end;
         let inner = self.parts_within(&running);
-        let is_compared = code != Some(0) || !question.is_implicit();
+        let replaces = question.is_fresh && !question.is_compiler();
+        let is_compared = code != Some(0) || !question.is_implicit() || replaces;
         let read =
             if is_compared || is_test_file { running.with(|it| it.inputs_seen()) } else { None };
         let has_flaky_part = !question.is_implicit() && self.store.flaky > running.flaky_before;

@@ -77,6 +77,8 @@ pub(crate) enum Unrecordable {
     Flaky,
     /// It failed where a replay could not write its files either, as on a full disk.
     Unwritable,
+    /// Its failure may be due to that, or its files may be cut short.
+    FullDisk,
     /// One of its parts is flaky, so its own result may be luck.
     FlakyPart,
     /// It used generated files that came from a node which is not accepted any more.
@@ -199,7 +201,8 @@ impl fmt::Display for Unrecordable {
             Self::FirstFailure => {
                 write!(f, "a failure is cached only after it has happened twice in the same way")
             }
-            Self::Unwritable => write!(f, "it failed where its files cannot be written"),
+            Self::Unwritable => write!(f, "it ran where its files cannot be restored"),
+            Self::FullDisk => write!(f, "the disk of its files is full"),
             Self::FlakyPart => write!(f, "one of its parts is flaky; see `evalmesh flaky`"),
             Self::ForeignFiles => {
                 write!(f, "it has files from a node that is not accepted; clean and build again")

@@ -104,6 +104,10 @@ impl Answer {
         let dirs = &question.dirs;
         let printed = output.finish(dirs, question.terminals().map(|it| it && question.is_check));
         let (mut changes, data) = files::pack(&observed, question, run)?;
+        // Writes are not observed, and many scripts pass although one has failed.
+        if (code != 0 || !changes.is_empty()) && files::is_disk_full(&dirs.workspace) {
+            return Err(Unrecordable::FullDisk);
+        }
         let mut names = Vec::new();
         for change in &changes {
             let target = if let Entry::Symlink(target) = &change.entry { &target[..] } else { &[] };

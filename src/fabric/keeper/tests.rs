@@ -16,6 +16,7 @@ fn keeper_with(count: u8) -> Keeper {
             let id = ContentId::of(&[number, position]);
             Wanted {
                 is_new: true,
+                is_quick: true,
                 is_observed: false,
                 cost_micros: number.into(),
                 answer: ListedAnswer { id, observed_at: None, cost_micros: 0, bytes: 100 },

@@ -32,7 +32,9 @@ use crate::node::fleet::machines::Machine;
 use crate::node::forget::CallResults;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{Items, StreamCall, StreamResponse};
-use crate::node::trust::{AnswerTime, OwnLabels, PartAnswer, Producer, TrustCall, TrustResponse};
+use crate::node::trust::{
+    AnswerTime, OwnLabels, PartAnswer, Producer, Sponsor, TrustCall, TrustResponse,
+};
 use crate::node::{Copies, Forget};
 use crate::placement::{CallTerms, Offer, Place, Report, TakenCall};
 use crate::record::{Evaluated, Record};
@@ -273,8 +275,12 @@ pub(crate) fn usable_labels() -> Typed<Vec<Option<Label>>> {
     trust!(TrustCall::UsableLabels, TrustResponse::UsableLabels(labels) => labels)
 }
 
-pub(crate) fn founder(unless: Option<NodeId>) -> Typed<Option<NodeId>> {
-    trust!(TrustCall::Founder { unless }, TrustResponse::Founder(founder) => founder)
+pub(crate) fn sponsor(producer: NodeId) -> Typed<Option<Sponsor>> {
+    trust!(TrustCall::Sponsor(producer), TrustResponse::Sponsor(sponsor) => sponsor)
+}
+
+pub(crate) fn are_members(sponsors: BTreeSet<Sponsor>) -> Typed<bool> {
+    trust!(TrustCall::AreMembers(sponsors), TrustResponse::Accepts(are) => are)
 }
 
 pub(crate) fn labels() -> Typed<OwnLabels> {

@@ -125,6 +125,7 @@ impl Programs {
             }
         };
         let answer = self.host.ask(Request { class, ..plan.request }).place(place).await?;
+        self.caller.iter().for_each(|caller| caller.note_answer(&answer));
         let mut outputs = Vec::new();
         for output in plan.outputs {
             let buffer = self.output(output.payload(&answer.reply)).await?;

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::body::Incoming;
+use hyper::http::request;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -29,8 +30,10 @@ use self::error::ApiError;
 use self::programs::Programs;
 use crate::client::Host;
 use crate::program_inputs::FileCache;
+use crate::request::Accept;
 use crate::serve::door::{Body, Purpose, http};
 use crate::serve::tally::Tally;
+use crate::tools::Call;
 
 /// How the paths of the API begin.
 pub(crate) const PREFIX: &str = "/v1/";
@@ -64,7 +67,7 @@ impl Api {
     }
 
     /// The run of a tool for which a client holds this claim.
-    pub(crate) fn running_call(&self, claim: &str) -> Option<crate::tools::Call> {
+    pub(crate) fn running_call(&self, claim: &str) -> Option<Call> {
         self.calls.claims.get(claim).ok().map(|claim| claim.call.clone())
     }
 
@@ -75,20 +78,25 @@ impl Api {
 
     fn programs(
         &self,
-        headers: &HeaderMap,
+        head: &request::Parts,
         attachments: Vec<Bytes>,
         accept: Option<&str>,
     ) -> Result<Arc<Programs>, ApiError> {
+        // It is in the query, because a node of 490660e6 refuses unknown fields.
+        let claim = head.uri.query().and_then(|query| query.strip_prefix("claim="));
         let host = match accept.map(str::parse) {
+            // As for a nested tool, the node's setting then holds.
+            Some(Ok(Accept::Members)) if claim.is_some() => self.host.clone(),
             Some(Ok(accept)) => self.host.accept(accept),
             Some(Err(why)) => return Err(ApiError::Invalid(format!("`accept`: {why}"))),
             None => self.host.clone(),
         };
         Ok(Arc::new(Programs {
             host,
+            caller: claim.and_then(|claim| self.running_call(claim)),
             files: Arc::clone(&self.files),
             attachments,
-            takes_attachments: headers.contains_key(ATTACHMENTS),
+            takes_attachments: head.headers.contains_key(ATTACHMENTS),
         }))
     }
 
@@ -122,17 +130,14 @@ impl Api {
             (&Method::POST, [route @ ("programs" | "map")]) => {
                 let (asked, attachments) =
                     parse_attached::<programs::Asked>(&head.headers, body).await?;
-                let programs =
-                    self.programs(&head.headers, attachments, asked.accept.as_deref())?;
+                let programs = self.programs(&head, attachments, asked.accept.as_deref())?;
                 if *route == "map" { programs.map(asked).await } else { programs.run(asked).await }
             }
             #[cfg(feature = "gpu")]
             (&Method::POST, ["gpu"]) => {
                 let body = http::read_body(body, MAX_ARRAY_BYTES).await?;
                 let (asked, attachments) = split_attached::<gpu::Asked>(&head.headers, body)?;
-                Ok(self
-                    .programs(&head.headers, attachments, asked.accept.as_deref())?
-                    .run_shader(asked))
+                Ok(self.programs(&head, attachments, asked.accept.as_deref())?.run_shader(asked))
             }
             (&Method::GET, ["status"]) => {
                 let node = self.host.status().await?.node.to_string();

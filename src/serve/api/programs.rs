@@ -24,6 +24,7 @@ use crate::request::mounts::Access;
 use crate::request::{Program, Request, Slot, Source};
 use crate::serve::door::http;
 use crate::stream::{Channel, Diagnostic, Event};
+use crate::tools::Call;
 
 /// As in `evalmesh run`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_hours(24);
@@ -76,6 +77,8 @@ enum Content {
 /// What all programs of one request to the API share.
 pub(super) struct Programs {
     pub(super) host: Host,
+    /// The tool that runs them.
+    pub(super) caller: Option<Call>,
     pub(super) files: Arc<FileCache>,
     pub(super) attachments: Vec<Bytes>,
     pub(super) takes_attachments: bool,
@@ -226,6 +229,7 @@ impl Programs {
     ) -> Result<Json, Json> {
         let error = match answer {
             Ok(answer) => {
+                self.caller.iter().for_each(|caller| caller.note_answer(&answer));
                 return self.described(answer, writer).await.map_err(|it| it.program_json());
             }
             Err(error) => error,

@@ -26,11 +26,10 @@ use super::refusal::Refusal;
 use super::samples::Sample;
 use super::upstream::Download;
 use crate::client::policy::NotTaped;
-use crate::id::ContentId;
+use crate::id::{ContentId, Digest};
 use crate::live::Events;
 use crate::node::activity::Credit;
 use crate::node::spawn;
-use crate::request::Accept;
 use crate::serve::door::{Body, http};
 use crate::serve::tally::Tally;
 use crate::stream::{Diagnostic, Event};
@@ -73,6 +72,8 @@ struct Exchange {
     not_taped: Arc<OnceLock<NotTaped>>,
     /// The tool that has sent the request.
     caller: Option<Call>,
+    /// That of the answer, once it has ended.
+    digest: Arc<OnceLock<Digest>>,
 }
 
 pub(super) async fn answer(
@@ -85,10 +86,6 @@ pub(super) async fn answer(
 ) -> Result<Response<Body>, Refusal> {
     // A tape has no producers.
     let caller = caller.filter(|_| host.tape_path().is_none());
-    let host = match caller.as_ref().and_then(Call::accepted) {
-        Some(accept) if accept != Accept::Members => host.accept(accept),
-        _ => host,
-    };
     let not_taped = Arc::default();
     let mut exchange = Exchange {
         host: host.reporting_to(Arc::clone(&not_taped)),
@@ -99,6 +96,7 @@ pub(super) async fn answer(
         tally,
         not_taped,
         caller,
+        digest: Arc::default(),
     };
     let (sender, mut own) = oneshot::channel();
     let redaction = outgoing
@@ -188,15 +186,18 @@ impl Exchange {
         };
         let tool = self.host.tool(TOOL_NAME, TOOL_VERSION, function);
         let tool = tool.observed().new_identity(TOOL_IDENTITY).sample(self.sample.number);
+        let digest = self.caller.as_ref().map(|_| Arc::clone(&self.digest));
         match outline {
-            Some(outline) => tool.key(&key.digest.to_string()).stream(&outline.into()),
-            None => tool.key(&()).redaction(redaction).stream(&key.request),
+            Some(outline) => {
+                tool.key(&key.digest.to_string()).direct_events(&outline.into(), false, digest)
+            }
+            None => tool.key(&()).redaction(redaction).direct_events(&key.request, false, digest),
         }
     }
 
     fn end_replay(&self, question: Option<ContentId>) {
         if let Some(caller) = &self.caller {
-            caller.end_replay(question);
+            caller.end_replay(question.zip(self.digest.get().copied()));
         }
     }
 
@@ -289,8 +290,6 @@ impl Exchange {
             }
             Event::End(_) | Event::Diagnostic(Diagnostic::Mismatch | Diagnostic::WrongItem(_)) => {
                 self.sample.give_back();
-                // The tool may try again.
-                self.end_replay(None);
                 break_off(&shared_call_failed())
             }
             Event::Started(_) | Event::Diagnostic(_) => stream::empty().boxed(),

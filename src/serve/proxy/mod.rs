@@ -54,6 +54,7 @@ use crate::client::policy::NotTaped;
 use crate::client::{Host, Policy, Redaction};
 use crate::error::EvalError;
 use crate::id::Digest;
+use crate::request::Accept;
 use crate::serve::door::{Body, Purpose, http};
 use crate::serve::tally::Tally;
 use crate::tools::Call;
@@ -62,6 +63,8 @@ use crate::tools::Call;
 pub(crate) const PREFIX: &str = "/proxy/";
 /// In a request: the claim of the tool that sends it.
 pub(crate) const CLAIM_HEADER: &str = "x-evalmesh-claim";
+/// In a request: whose answers its tool accepts.
+const ACCEPT_HEADER: &str = "x-evalmesh-accept";
 /// In a response: `hit`, `miss` or `bypass`.
 const CACHE_HEADER: &str = "x-evalmesh-cache";
 /// In a request or a response: the number of the sample.
@@ -353,11 +356,18 @@ impl Run {
     async fn host_for(&self, headers: &HeaderMap) -> Result<Host, Refusal> {
         let is_refreshed = headers.contains_key(REFRESH_HEADER)
             && self.host.may_run().await.map_err(|error| Refusal::tape(&error))?;
-        Ok(match (is_refreshed, self.host.records()) {
+        let host = match (is_refreshed, self.host.records()) {
             (false, _) => self.host.clone(),
             (true, true) => self.host.with(Policy::WriteOnly),
             (true, false) => self.host.with(Policy::Disabled),
-        })
+        };
+        let Some(accept) = headers.get(ACCEPT_HEADER) else { return Ok(host) };
+        match accept.to_str().ok().and_then(|text| text.parse().ok()) {
+            // As for a nested tool, the node's setting then holds.
+            Some(Accept::Members) => Ok(host),
+            Some(accept) => Ok(host.accept(accept)),
+            None => Err(Refusal::invalid(format!("{ACCEPT_HEADER} must be a value of `accept`"))),
+        }
     }
 }
 

@@ -155,6 +155,10 @@ impl IssuedInvitation {
             return Err(NotAdmitted::NoRole);
         }
         if let Some(known) = current.filter(|known| end_of(known).is_none()) {
+            // A label ends with its grant, and this one has no end.
+            if self.label.is_some() && self.terms.member_for.is_some() {
+                return Err(NotAdmitted::IsMember);
+            }
             // A new grant would have a higher version, and could survive an older node's
             // revocation of the first.
             return Ok(*known);

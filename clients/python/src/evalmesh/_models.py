@@ -34,6 +34,7 @@ _URL_WITH_USER = re.compile("://[^/]*@|(password|key)=", re.IGNORECASE)
 _SECRET_FIELD = re.compile("(password|(^|_)pass|pwd|secret|api_?key|_token)$", re.IGNORECASE)
 _MAX_FIELDS = 100
 _CALL, _CLAIM, _REFRESH = "x-evalmesh-call", "x-evalmesh-claim", "x-evalmesh-refresh"
+_ACCEPT = "x-evalmesh-accept"
 _AZURE_ORIGIN = "openai.azure_auth_origin"
 _NEVER_CACHED = ("volatile", "effectful")
 # The running tools whose model calls must be new ones.
@@ -135,7 +136,7 @@ def _headers_of(exchange: Any) -> dict[str, str]:
         # Without the tool's code, so that an edit keeps the answers to unchanged prompts.
         call = to_json([exchange.tool.name, request["arguments"], sample])
         headers[_CALL] = hashlib.sha256(call.encode(errors="replace")).hexdigest()[:16]
-    if claim := exchange._claim:
+    if claim := exchange.claim:
         headers[_CLAIM] = claim[1]
     if _is_refresh(exchange):
         headers[_REFRESH] = f"{exchange.process}.{exchange.began}" if _CALL in headers else "1"
@@ -159,6 +160,8 @@ def _prepare(url: str, headers: Any) -> str:
         with _lock:
             if any(not it.is_closed for it in _renewing):
                 added = {_REFRESH: "1"}
+    if (tool := _runs.current.get()) and (accept := tool.accepted()):
+        added[_ACCEPT] = accept
     for name, value in added.items():
         # urllib capitalizes names, and the other libraries ignore their case.
         headers[name.capitalize()] = value

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use super::{ANSWER_KIND, Cache, Scope, State};
+use crate::client::Host;
 use crate::commands::Forgotten;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::lookup::verdict::Verdict;
@@ -191,10 +192,32 @@ impl Cache<'_> {
     }
 }
 
+/// Retracts the parts of the answer with this id, if it is a command's. Otherwise the next run
+/// would make the same answer from them. Returns the ids of their answers.
+pub(crate) async fn forget_parts(host: &Host, id: ContentId) -> Result<Vec<ContentId>, EvalError> {
+    let record = host.fetch_record(id).await?;
+    let Some(record) = record.filter(|it| it.kind.as_str() == ANSWER_KIND) else {
+        return Ok(Vec::new());
+    };
+    let answer = host.answer_on_terms(id, host.accepted(), Terms::default()).await?;
+    let parts = answer.map(|it| Manifest::parts_of(&it.reply)).unwrap_or_default();
+    let mut retracted = Vec::new();
+    for part in parts.into_iter().filter_map(|part| part.answer) {
+        host.fetch_record(part.id).await?;
+        retracted.extend(host.forget(Forget::Answer(part.id)).await?);
+        // Its holder may be away. But the key of a local one must not be signed.
+        if !record.stays_local() {
+            let cutoff = CallResults::forgotten(part.call, [part.inputs].into());
+            host.call_if_known(calls::forget_results(cutoff)).await?;
+        }
+    }
+    Ok(retracted)
+}
+
 /// The inputs that tell versions of a project apart, and not its checkouts, shells or machines.
 struct Sources<'a> {
     dirs: &'a BaseDirs,
-    /// The files that git tracks. Without any, all paths in the project count.
+    /// The files that git tracks. Without any, all count that are not hidden or installed.
     tracked: BTreeSet<PathBuf>,
 }
 
@@ -206,11 +229,13 @@ impl<'a> Sources<'a> {
     }
 
     fn contain(&self, input: &Input) -> bool {
-        if !input.is_path() || input.kind == Kind::Stamp || input.is_outside() {
+        let is_of_checkout = matches!(input.kind, Kind::Stamp | Kind::Listing);
+        if !input.is_path() || is_of_checkout || input.is_outside() {
             return false;
         }
         if self.tracked.is_empty() {
-            return !input.is_within(|name| name == b".git");
+            let is_installed = |name: &[u8]| name.starts_with(b".") || name == b"node_modules";
+            return !input.subject().split(|byte| *byte == b'/').any(is_installed);
         }
         self.tracked.contains(&self.dirs.path(input.subject()))
     }

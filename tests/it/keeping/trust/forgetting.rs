@@ -303,9 +303,10 @@ fn forget_reaches_another_clone_whatever_its_untracked_files_are() {
 
 #[test]
 fn a_label_that_comes_from_peers_after_a_failed_join_covers_no_earlier_files() {
-    let (founder, runner) = (Machine::new(""), Machine::new(""));
+    let [founder, runner] = office(["", ""]);
+    runner.stop();
+    runner.configure(&[&founder]);
     runner.start_for_full_disk();
-    runner.join(&founder, &[]);
     let rules = "a b: out\n\t@cat out\nout: test.sh\n\t@sh test.sh > out\n";
     fs::write(runner.behaves("echo early").path("project/Makefile"), rules).expect("written");
     assert!(runner.run(&["make", "a"]).is_cached());
@@ -314,7 +315,61 @@ fn a_label_that_comes_from_peers_after_a_failed_join_covers_no_earlier_files() {
     let joined = runner.home.command(&["join"]).env("EVALMESH_INVITATION", invitation).output();
     assert!(!joined.expect("it runs").status.success());
     runner.limit_files("unlimited");
-    wait_for("the label", || runner.status()["label"] == "ci");
+    wait_for("the label", || runner.attempt(&["doctor"], &[]).out.contains("with the label ci"));
     let ended = runner.run(&["make", "b"]);
     assert!(!ended.is_cached(), "{ended:?}");
+}
+
+#[test]
+fn forget_with_the_id_of_a_command_reaches_its_parts() {
+    let machine = Machine::new("");
+    assert!(machine.behaves("echo old").run(&SUITE).is_cached());
+    let verdict = machine.attempt(&["ran"], &SUITE).out;
+    machine.ok(&["forget", verdict.split_whitespace().find(|it| it.len() == 64).expect("an id")]);
+    assert_eq!(machine.behaves("echo new").run(&SUITE).out, "new\n");
+}
+
+#[test]
+fn a_part_of_a_runner_goes_with_an_inviter_whose_expeller_has_not_heard_of_that_runner() {
+    let [founder, inviter, desk] = office(["", "name = 'inviter'", ""]);
+    wait_for("its name", || founder.home.ran(&["peers", "expel", "--dry-run", "inviter"]).2 == 0);
+    founder.stop();
+    let runner = Machine::new("");
+    runner.join(&inviter, &["--member-for", "1d"]);
+    assert!(runner.behaves("echo theirs").run(&SUITE).is_cached());
+    desk.behaves("echo ours").wait_for_hit(&SUITE, "theirs\n");
+    assert_eq!(desk.run(&OTHER_SUITE).out, "theirs\n");
+    for machine in [&runner, &inviter, &desk] {
+        machine.stop();
+    }
+    founder.start(&[]);
+    founder.ok(&["peers", "expel", "inviter"]);
+    desk.start(&[&founder]);
+    wait_for("the expulsion", || !desk.has_passed(&OTHER_SUITE));
+}
+
+#[test]
+fn a_lasting_member_gets_no_short_lived_label_that_would_not_end() {
+    let [founder, desk] = office(["", ""]);
+    let invitation = founder.ok(&[&["invite"], &CI[..]].concat()).0;
+    let joined = desk.home.command(&["join"]).env("EVALMESH_INVITATION", invitation).output();
+    let (_, told, code) = crate::everyday::ended(&joined.expect("it runs"));
+    assert!(code != 0 && told.contains("a member already"), "{told}");
+}
+
+#[test]
+fn forget_clears_the_parts_of_a_command_that_has_never_been_cached() {
+    let machine = Machine::new("");
+    assert_eq!(machine.behaves("exit 1").run(&SUITE).code, 1);
+    assert!(!machine.behaves("true").run(&SUITE).is_cached());
+    assert_eq!(machine.attempt(&["run", "--forget"], &SUITE).code, 0);
+    assert!(machine.run(&SUITE).is_cached());
+}
+
+#[test]
+fn an_administrator_forgets_an_answer_that_it_does_not_accept() {
+    let [founder, desk] = office(["accept = 'own'", ""]);
+    let id = desk.queens(5);
+    wait_for("the retraction", || founder.attempt(&["forget", &id], &[]).out.starts_with("1 "));
+    wait_for("it to spread", || !desk.has(&id));
 }

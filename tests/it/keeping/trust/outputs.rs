@@ -126,3 +126,19 @@ fn a_failure_that_has_changed_the_type_of_a_listed_file_ends_the_pass() {
     fs::remove_file(machine.path("project/source")).expect("removed");
     assert!(!machine.edit("1").is_green(&[]));
 }
+
+#[test]
+fn a_pass_whose_file_a_full_disk_has_cut_short_is_not_cached() {
+    let machine = Machine::new("");
+    machine.behaves("true").test(&[]);
+    let script = "mount -t tmpfs -o size=1m tmpfs . && cd \"$PWD\" || exit 77
+                  for n in 9 900000; do \"$0\" run -v sh -c \"seq $n > out; true\"; done";
+    let mut unshare = crate::support::command("unshare");
+    unshare.args(["-rm", "sh", "-c", script, env!("CARGO_BIN_EXE_evalmesh")]).stdin(Stdio::null());
+    unshare.env("EVALMESH_DATA", machine.path("data")).current_dir(machine.path("project"));
+    let (_, told, code) = crate::everyday::ended(&unshare.output().expect("unshare runs"));
+    if code != 0 {
+        return crate::support::skip(format!("no file system can be mounted: {told}"));
+    }
+    assert!(told.contains(", cached\n") && told.ends_with("its files is full\n"), "{told}");
+}
