@@ -145,16 +145,16 @@ pub(crate) fn present() -> Digest {
 pub(crate) type ListedEntry = (OsString, u8);
 
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<ListedEntry>> {
-    let describe = |entry: fs::DirEntry| (entry.file_name(), letter_of(entry.file_type()));
+    let describe = |entry: fs::DirEntry| (entry.file_name(), letter_of(entry.file_type().ok()));
     fs::read_dir(dir)?.map(|entry| entry.map(describe)).collect()
 }
 
 /// The letter of a [`ListedEntry`].
-pub(crate) fn letter_of(kind: io::Result<fs::FileType>) -> u8 {
+pub(crate) fn letter_of(kind: Option<fs::FileType>) -> u8 {
     match kind {
-        Ok(kind) if kind.is_file() => b'f',
-        Ok(kind) if kind.is_dir() => b'd',
-        Ok(kind) if kind.is_symlink() => b'l',
+        Some(kind) if kind.is_file() => b'f',
+        Some(kind) if kind.is_dir() => b'd',
+        Some(kind) if kind.is_symlink() => b'l',
         _ => b'?',
     }
 }

@@ -21,6 +21,7 @@ use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::commands::workspace::owner::Owner;
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
+use crate::memo::state::letter_of;
 use crate::observe::{self, Change};
 
 impl Watcher<'_> {
@@ -305,8 +306,7 @@ impl Watcher<'_> {
             self.changed_below.insert(path.to_owned());
             return;
         }
-        let letter =
-            crate::memo::state::letter_of(path.symlink_metadata().map(|it| it.file_type()));
+        let letter = letter_of(path.symlink_metadata().ok().map(|it| it.file_type()));
         let changed = match self.accessed.get(path) {
             // The command accessed the path earlier, and it was fingerprinted then.
             Some(it) if it.kind == Kind::State => {

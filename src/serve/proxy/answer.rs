@@ -137,10 +137,10 @@ pub(super) async fn answer(
                         exchange.check_stored(&outcome);
                         exchange.own(own, events).await
                     }
-                    (_, Ok(called)) => {
+                    (_, Ok(Called { value, id, .. })) => {
                         exchange.caller.iter().for_each(Call::begin_replay);
-                        exchange.end_replay(called.id);
-                        Ok(exchange.hit(called.value))
+                        exchange.end_replay(id);
+                        Ok(exchange.hit(value))
                     }
                     (_, Err(failure)) => Err(exchange.explain(failure, outline.as_deref())),
                 };

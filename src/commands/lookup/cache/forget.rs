@@ -229,7 +229,7 @@ impl<'a> Sources<'a> {
     }
 
     fn contain(&self, input: &Input) -> bool {
-        let is_of_checkout = matches!(input.kind, Kind::Stamp | Kind::Listing);
+        let is_of_checkout = matches!(input.kind, Kind::Stamp | Kind::Listing | Kind::Attributes);
         if !input.is_path() || is_of_checkout || input.is_outside() {
             return false;
         }
