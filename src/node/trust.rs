@@ -104,8 +104,8 @@ pub(crate) struct Producer {
     pub(crate) tenure: Option<Tenure>,
 }
 
-/// The lasting member that a producer is, or that has invited it. Nothing else tells later whether a
-/// short-lived member has ended, or has gone with an expelled one.
+/// The lasting member that a producer is, or that has invited it. Nothing else tells later whether
+/// a short-lived member has ended, or has gone with an expelled one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Sponsor {
     node: NodeId,
