@@ -10,10 +10,12 @@
 
 use std::io;
 
+use super::Lookup;
 use super::provenance::record_at;
 use super::reader::{Cassette, CassetteError};
 use super::refutations::CLOCK_MARGIN_MICROS;
 use super::retraction_set::RetractionSet;
+use crate::error::NotHeld;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::identity::{Signer, Verifier};
 use crate::ledger::ReadError;
@@ -154,6 +156,15 @@ impl Cassette {
         let has_cutoff = |records: Vec<Record>| records.iter().any(|it| self.is_cut_off(it));
         let store = &self.inner.retractions;
         store.any(id, |_| true) || (!store.is_empty() && self.records_of(id).is_ok_and(has_cutoff))
+    }
+
+    /// Whether this question has a retraction, and this node has no other answer to it.
+    pub(crate) fn is_unanswered_since_retraction(&self, id: ContentId) -> bool {
+        match self.lookup(id) {
+            Ok(Lookup::Hit(_)) => false,
+            Ok(Lookup::Miss(NotHeld::Retracted)) => true,
+            Ok(Lookup::Miss(_)) | Err(_) => self.has_signed_retraction(id),
+        }
     }
 
     /// Whether this node has signed the retraction of the record's answer, and a member has

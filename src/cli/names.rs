@@ -1,6 +1,7 @@
 //! Shows machines with their names, and finds them by name or by the start of their id.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
@@ -132,6 +133,12 @@ impl FromStr for Whose {
     }
 }
 
+impl fmt::Display for Whose {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.replace(", ", ","))
+    }
+}
+
 impl Whose {
     /// Without the option, `EVALMESH_ACCEPT` holds. A node that runs already has not read it.
     pub(super) fn or_variable(given: Option<Accept>) -> Result<Option<Accept>, Failure> {
@@ -141,6 +148,14 @@ impl Whose {
         }
         let invalid = |why| Failure::new(exit::USAGE, format!("EVALMESH_ACCEPT: {why}"), None);
         text.parse().map(Some).map_err(invalid)
+    }
+
+    /// The same node for a caller with this `accept`, if there is one.
+    pub(super) fn narrow(node: Host, accept: Option<Accept>) -> Host {
+        match accept {
+            Some(accept) => node.accept(accept),
+            None => node,
+        }
     }
 
     pub(super) fn resolve(given: Option<&Self>, data: &DataDir) -> Result<Option<Accept>, Failure> {

@@ -53,6 +53,7 @@ pub(crate) use self::key::search_path::{
 };
 pub(crate) use self::lookup::cache::forget_parts;
 use self::lookup::cache::{Cache, ListId};
+use self::lookup::flaky_parts;
 use self::lookup::test_files::Notes;
 use self::lookup::turn::{self, Turn};
 pub(crate) use self::lookup::{explain, nested, view};
@@ -62,12 +63,13 @@ pub(crate) use self::reasons::all_files_run::AllFilesRun;
 pub(crate) use self::reasons::doubt::Doubt;
 pub(crate) use self::reasons::unrecordable::Unrecordable;
 pub(crate) use self::reasons::unreplayable::Unreplayable;
-use self::record::answer::{Answer, ReplayError};
+use self::record::answer::{Answer, Manifest, ReplayError};
 pub(crate) use self::replay::Wait;
 use self::replay::{Found, look_up};
 use self::workspace::history::{History, LastRun};
 use crate::client::{Host, Policy};
-use crate::error::EvalError;
+use crate::error::{EvalError, NotHeld};
+use crate::eval;
 use crate::id::ContentId;
 use crate::memo::Claim;
 use crate::node::ArgumentCopies;
@@ -191,7 +193,7 @@ async fn steps(
     data_dir: Option<&Path>,
     question: &Arc<Question>,
     policy: Policy,
-    parts: Option<PartCache>,
+    mut parts: Option<PartCache>,
     on_wait: &dyn Fn(Wait<'_>),
     progress: &Progress,
 ) -> Result<(Outcome, activity::Outcome), RunError> {
@@ -223,10 +225,12 @@ async fn steps(
     // 3. Observe and classify.
     debug!(lists = cache.states.len(), "no answer is usable; running");
     progress.set_waits_for(None);
-    // A cached test within it might hide what was refuted.
-    let parts = parts.map(|it| PartCache { is_fresh: it.is_fresh || cache.was_refuted(), ..it });
+    if let Some(parts) = parts.as_mut().filter(|parts| !parts.is_fresh) {
+        parts.is_fresh = cache.must_run_parts().await?;
+    }
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
     let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
+    note_flaky_parts(cache, &execution).await;
     let Execution { status, timed_out, took, output_error, answer, parts, tool_variables, .. } =
         execution;
     let doubt = answer.as_ref().ok().and_then(|answer| answer.doubt.clone());
@@ -271,6 +275,14 @@ async fn steps(
         tool_variables,
     };
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
+}
+
+/// Without this note, their way back is `evalmesh forget ID`.
+async fn note_flaky_parts(cache: &Cache<'_>, execution: &Execution) {
+    if !execution.flaky_parts.is_empty() {
+        let save = flaky_parts::save(cache.host, cache.question, &execution.flaky_parts);
+        let _ = timeout(RECORD_TIMEOUT, Box::pin(save)).await;
+    }
 }
 
 /// Records the answer of a run, or holds its status against earlier answers.
@@ -349,6 +361,7 @@ pub(crate) async fn observe_build(
         None => running.await?,
     };
     if let Some(mut cache) = cache {
+        note_flaky_parts(&cache, &execution).await;
         progress::credit_parts(cache.host, question, execution.parts.saved_in_all()).await;
         let _ = timeout(RECORD_TIMEOUT, Box::pin(announce_end(&mut cache, &execution))).await;
     }
@@ -418,10 +431,7 @@ pub(crate) async fn forget(
             }
         }
     }
-    let flaky_parts = history.flaky_parts(question.key());
-    if !flaky_parts.is_empty() {
-        host.call_if_known(calls::clear_refutations(flaky_parts)).await?;
-    }
+    flaky_parts::clear(host, question).await?;
     // A member does not take the answers of others from the fleet, as far as it knows of them.
     let foreign = host.call_if_known(calls::retracted_here_only(all.clone())).await?;
     let is_refused = matches!(flaky, Some(Forgotten::Refutation { is_cleared: false }));
@@ -433,6 +443,19 @@ pub(crate) async fn forget(
         all.extend(cache.retract_parts(Notes::read(&history, cache.question).answers()).await?);
     }
     Ok(flaky.unwrap_or(Forgotten::Answers(all)))
+}
+
+/// Fails if this is a command's answer that was made from a part that the host would not use.
+pub(crate) async fn check_parts(host: &Host, answer: &eval::Answer) -> Result<(), EvalError> {
+    let parts = Manifest::parts_of(&answer.reply);
+    let why = if !host.accepts_all(&parts).await? {
+        NotHeld::Untrusted
+    } else if host.has_retracted(&parts).await? {
+        NotHeld::Retracted
+    } else {
+        return Ok(());
+    };
+    Err(EvalError::NotHeld { id: answer.id, why })
 }
 
 /// The name under which the commands in `dir` record a path as an input.

@@ -38,6 +38,7 @@ mod limits;
 mod nested;
 mod network_status;
 mod node_key;
+mod peer_clocks;
 mod peer_streams;
 mod placement;
 mod records;
@@ -53,6 +54,7 @@ pub(crate) mod streams;
 mod task;
 #[cfg(test)]
 mod tests;
+mod time_file;
 mod tool_calls;
 pub(crate) mod trust;
 mod unwritten;
@@ -181,6 +183,7 @@ struct Inner {
     streams: streams::Streams,
     /// The calls to and from peers.
     peer_calls: rpc::PeerCalls,
+    peer_clocks: peer_clocks::PeerClocks,
     /// The work that this node gives to peers, and takes from them.
     placement: placement::Placement,
     /// Limits the tasks that copy the lists of failures.

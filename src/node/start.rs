@@ -27,6 +27,7 @@ use super::placement::Placement;
 #[cfg(feature = "wasm")]
 use super::slots::NodeSlots;
 use super::streams::Streams;
+use super::time_file::TimeFile;
 use super::{Inner, Node, Running, SharedInner, StopOnDrop, disk, node_key, spawn};
 use crate::cassette::{CassetteOptions, CassetteWriter, OnDurable, Recorder, RecorderHandle};
 #[cfg(feature = "gpu")]
@@ -178,6 +179,7 @@ impl NodeBuilder {
         let data_dir = self.data_dir.take();
         let inner = SharedInner::new(Inner {
             peer_calls: super::rpc::PeerCalls::new(),
+            peer_clocks: super::peer_clocks::PeerClocks::default(),
             activity: Activity::open(data_dir.as_deref()),
             waits: Arc::default(),
             placement: Placement::new(identity.node(), self),
@@ -261,10 +263,14 @@ impl NodeBuilder {
         let me = signer.node();
         let members = node.inner.fleet.read().as_ref().map(|fleet| fleet.members(me));
         // A node that is in no fleet is the only member of its own.
-        let members = Arc::new(members.unwrap_or_else(|| Members::new(me)));
+        let mut members = members.unwrap_or_else(|| Members::new(me));
         // When the fleet last lost a member, or 0 if it never did. Older answers that were derived
         // from other answers are not trusted, since they may rest on that member's.
         let lost_at = node.inner.fleet.read().as_ref().map_or(0, |fleet| fleet.lost_at);
+        let left_at = node.load_time(TimeFile::LeftAt).unwrap_or(0);
+        let lost_at = lost_at.max(left_at);
+        members.label_lost_at = members.label_lost_at.max(left_at);
+        let members = Arc::new(members);
         node.cassette().set_accept(node.inner.accept.clone());
         node.cassette().set_trust(Trust { me, members: Arc::clone(&members), lost_at });
         let config = Config {

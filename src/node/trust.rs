@@ -1,12 +1,12 @@
 //! The control calls about refutations and labels, and how a node answers them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::records::ledger_error;
+use super::time_file::TimeFile;
 use super::{FleetError, Node};
 use crate::cassette::Lookup;
 use crate::cassette::refutations::{Disagreement, Findings, Refutations, Statements};
@@ -16,9 +16,6 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{ListHash, Refutation, Subject, Topic};
 use crate::record::Record;
 use crate::request::{Accept, Label, Tenure};
-
-/// Has the time at which the node got its label.
-const LABELLED_AT_FILE: &str = "labelled-at";
 
 /// Without an `Accept`, the node's own holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +60,8 @@ pub(crate) enum TrustCall {
     Sponsor(NodeId),
     /// Whether all are still members of the node's fleet.
     AreMembers(BTreeSet<Sponsor>),
+    /// Whether one of these questions has a retraction, and no other answer here.
+    AnyWithdrawn(Vec<ContentId>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +83,7 @@ pub(crate) enum TrustResponse {
     Sponsor(Option<Sponsor>),
 }
 
-/// The digest of a record's answer, with [`Record::made_at`].
+/// The digest of a record's answer, with [`Record::made_at`] by the node's clock.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AnswerTime {
     pub(crate) answer: Digest,
@@ -176,13 +175,12 @@ impl Node {
                 TrustResponse::Record(record.map(Box::new))
             }
             TrustCall::AcceptedTime(id, accept) => {
-                let accept = or_default(accept);
-                let mut record = self.accepted_record(id, accept.clone()).await?;
-                if record.is_none() {
-                    self.inner.unwritten.until_written().await;
-                    record = self.accepted_record(id, accept).await?;
-                }
-                TrustResponse::Time(record.as_ref().map(AnswerTime::of))
+                TrustResponse::Time(self.accepted_time(id, or_default(accept)).await?)
+            }
+            TrustCall::AnyWithdrawn(ids) => {
+                let is_gone = move |id| node.cassette().is_unanswered_since_retraction(id);
+                let any = self.run_blocking(move || Ok(ids.into_iter().any(is_gone)));
+                TrustResponse::AnyRetracted(any.await?)
             }
             #[cfg(feature = "net")]
             TrustCall::Invite { label, uses, lifetime, member_for } => {
@@ -267,6 +265,21 @@ impl Node {
         saved.map_err(ledger_error)
     }
 
+    async fn accepted_time(
+        &self,
+        id: ContentId,
+        accept: Accept,
+    ) -> Result<Option<AnswerTime>, EvalError> {
+        let mut record = self.accepted_record(id, accept.clone()).await?;
+        if record.is_none() {
+            self.inner.unwritten.until_written().await;
+            record = self.accepted_record(id, accept).await?;
+        }
+        let Some(record) = record else { return Ok(None) };
+        let made_at = self.date_by_own_clock(&record).await;
+        Ok(Some(AnswerTime { answer: record.answer(), made_at }))
+    }
+
     /// Without an accepted record, this is the one that the node prefers.
     pub(super) async fn accepted_record(
         &self,
@@ -298,27 +311,16 @@ impl Node {
         self.tell_fabric(input).await.unwrap();
     }
 
-    /// Blocks. No run outlasts a loss of power, so the file is not synced.
+    /// Blocks.
     pub(super) fn save_labelled_at(&self) {
-        let at = self.cassette().labelled_at();
-        let Some(dir) = self.inner.data_dir.as_deref().filter(|_| at > 0) else { return };
-        let mut options = std::fs::OpenOptions::new();
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let file =
-            options.write(true).create(true).truncate(false).open(dir.join(LABELLED_AT_FILE));
-        if let Err(error) = file.and_then(|mut it| it.write_all(&at.to_le_bytes())) {
-            tracing::warn!(%error, "the time of this node's label is not saved");
+        if let at @ 1.. = self.cassette().labelled_at() {
+            self.save_time(TimeFile::LabelledAt, at);
         }
     }
 
     #[cfg(feature = "net")]
     pub(super) fn load_labelled_at(&self) {
-        if let Some(dir) = self.inner.data_dir.as_deref()
-            && let Ok(bytes) = std::fs::read(dir.join(LABELLED_AT_FILE))
-        {
-            // If it is damaged, only the runs from now on have the label.
-            let saved = bytes.try_into().map_or_else(|_| self.unix_micros(), u64::from_le_bytes);
+        if let Some(saved) = self.load_time(TimeFile::LabelledAt) {
             self.cassette().restore_labelled_at(saved);
         }
     }

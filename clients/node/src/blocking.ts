@@ -63,7 +63,7 @@ function ask(job: Job): unknown[] {
   noteProgram(job.module, job.options, job.inputs);
   const { port, state } = (link ??= startWorker());
   Atomics.store(state, 0, SENT);
-  const ofTool = { accept: running()?.accept, claim: running()?.claimId };
+  const ofTool = { accept: running()?.accept, claim: running()?.claimForRequest() };
   port.postMessage({ ...job, options: { ...job.options, ...ofTool } });
   if (Atomics.wait(state, 0, SENT, START_MILLIS) === "timed-out") {
     link = undefined;

@@ -76,6 +76,7 @@ export class Exchange {
   #renews = false;
   readonly delivered: Delivered;
   #isVolatile = false;
+  #wasServed = false;
   /** Whether the claim ended during the run: the node exited, or another caller was faster. */
   #isLost = false;
   /** Whether this side has abandoned the claim, while the node is still there. */
@@ -151,6 +152,11 @@ export class Exchange {
 
   get claimId(): string | undefined {
     return this.#claim?.id;
+  }
+
+  claimForRequest(): string | undefined {
+    this.#wasServed = true;
+    return this.claimId;
   }
 
   get hasInputs(): boolean {
@@ -312,7 +318,8 @@ export class Exchange {
     }
     const refresh = headers.length > 0 ? `${process.pid}.${this.#started}` : "1";
     if (this.#isRefresh || this.#renews) headers.push(["x-evalmesh-refresh", refresh]);
-    if (this.#claim) headers.push(["x-evalmesh-claim", this.#claim.id]);
+    const claim = this.claimForRequest();
+    if (claim) headers.push(["x-evalmesh-claim", claim]);
     return headers;
   }
 
@@ -691,6 +698,12 @@ export class Exchange {
   }
 
   async #recordOnNextNode(result: Attached): Promise<End | undefined> {
+    // A tape has no producers.
+    if (this.#wasServed && this.isMemoised && !this.isTaped) {
+      const why = "its node has ended, and only that knew whose answers its calls have got";
+      warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${why}`);
+      this.#isVolatile = true;
+    }
     const wasVolatile = this.#isVolatile;
     const end = await this.#askNextNode(result);
     this.#isLost = !this.#claim;

@@ -131,7 +131,7 @@ async function* outcomes(
 export async function* events(path: string, request: object): AsyncGenerator<Event, void> {
   const tool = running();
   // The worker of a blocking call has no tool, and gets these two among the options.
-  const { claim = tool?.claimId, ...fields } = request as { claim?: string };
+  const { claim = tool?.claimForRequest(), ...fields } = request as { claim?: string };
   const target = claim ? `${path}?claim=${claim}` : path;
   const response = await start(target, { accept: tool?.accept, ...fields }).catch(asLost);
   try {

@@ -29,7 +29,8 @@ export interface Run {
   readonly strays: Strays;
   /** Its own `accept`, or else that of its caller. */
   readonly accept: string | undefined;
-  readonly claimId: string | undefined;
+  /** What a model call or a program sends, so that the node notes whose answer it gets. */
+  claimForRequest(): string | undefined;
   /** Whether it is that run, or is nested in it. */
   isWithin(run: Run): boolean;
   /** The function has used something that cannot be tracked. */

@@ -7,9 +7,9 @@ import { resolve } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { type Call, type Tool, tool } from "evalmesh";
+import { type Call, type Tool, run, tool } from "evalmesh";
 
-import { PROGRAM, collect, mortalNode, ran, useData, warnings } from "./support.js";
+import { PROGRAM, ROOT, collect, mortalNode, ran, useData, warnings } from "./support.js";
 
 const PAID = { observed: true, version: 1, key: null };
 
@@ -157,3 +157,15 @@ for (const [kind, policy] of [
     }
   });
 }
+
+test("a tool is not cached if only its lost node knew who ran its program", async () => {
+  const kill = await mortalNode();
+  async function checksum(): Promise<number> {
+    await run(resolve(ROOT, "tests/fixtures/endings.wasm"), { entry: "exit" });
+    if (ran.length === 0) await kill();
+    return ran.push(1);
+  }
+  const cached = tool("checksum", checksum, PAID);
+  deepEqual([await cached(), await cached(), await cached()], [1, 2, 2]);
+  match(warnings.join(), /whose answers/);
+});

@@ -168,6 +168,19 @@ def test_the_own_node_is_lost(mortal):
     assert isinstance(raised.value, evalmesh.Unavailable) and raised.value.stdout == BEFORE
 
 
+def test_a_tool_is_not_cached_if_only_its_lost_node_knew_who_ran_its_program(mortal):
+    @evalmesh.tool(observed=True, version=1, key=None)
+    def checksum():
+        output = evalmesh.run(ENDINGS, entry="exit")
+        mortal()
+        return output.stdout
+
+    with pytest.warns(evalmesh.CacheWarning, match="whose answers"):
+        assert checksum() == BEFORE
+    assert checksum.answer().origin == "computed"
+    assert checksum.answer().origin != "computed"
+
+
 def test_a_peer_computes_reaches_a_limit_and_is_lost(data, mortal, new_data, monkeypatch):
     peer = json.loads(evalmesh_command("status", "--format", "json"))["node"]
     monkeypatch.setenv("EVALMESH_DATA", new_data())

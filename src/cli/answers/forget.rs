@@ -141,6 +141,12 @@ async fn retract(
 /// of its answer, so none can be made in advance.
 async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
     if let Err(EvalError::NotHeld { why: NotHeld::Retracted, .. }) = node.explain(id).await {
+        // A later run has the same id.
+        if is_member_away(node).await {
+            let message = "an answer with this id was retracted before, but a later one is not: \
+                           it may be on a member that is away, or in the bucket";
+            return Err(Failure::new(exit::NOT_HELD, message, "run this on a machine that has it"));
+        }
         return Ok(());
     }
     let holders = node.holders(id).await?.nodes;

@@ -68,7 +68,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         })
     })?;
     let (is_green, object, line) = match &found {
-        Ok((record, ran)) => describe(record, ran, &Names::saved(&store.dir)),
+        Ok((record, ran)) => describe(record, ran, &Names::saved(&store.dir), args.accept.as_ref()),
         Err(reasons) => {
             let line = format!("never on these files: {}", reasons.join(", "));
             (false, json!({ "green": false, "differs": reasons }), line)
@@ -80,7 +80,12 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
 }
 
 /// Whether a verdict is green, and how it is printed as JSON and as text.
-fn describe(record: &Record, ran: &Ran, names: &Names) -> (bool, serde_json::Value, String) {
+fn describe(
+    record: &Record,
+    ran: &Ran,
+    names: &Names,
+    accept: Option<&Whose>,
+) -> (bool, serde_json::Value, String) {
     let Ran { verdict, other_variables, .. } = ran;
     let variables = other_variables.as_deref().map(explain::describe_variables);
     let caveats: Vec<_> =
@@ -107,5 +112,7 @@ fn describe(record: &Record, ran: &Ran, names: &Names) -> (bool, serde_json::Val
     if record.producer == directory::PRODUCER {
         return (is_green, object, line);
     }
-    (is_green, object, format!("{line}; its output: evalmesh get {}", verdict.output))
+    // The answers of other producers have the same id.
+    let option = accept.map(|whose| format!(" --accept {whose}")).unwrap_or_default();
+    (is_green, object, format!("{line}; its output: evalmesh get {}{option}", verdict.output))
 }

@@ -14,9 +14,11 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::files::Mounts;
-use crate::cli::names::Names;
+use crate::cli::names::{Names, Whose};
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{DataDir, Failure, exit, note, print_bytes, printable, runtime};
+use crate::client::Host;
+use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
 use crate::reply::{Payload, Reply, Status};
@@ -39,6 +41,10 @@ pub(crate) struct PrintArgs {
 pub(crate) struct GetArgs {
     /// The id, as `run --verbose` prints it: 64 hexadecimal digits.
     pub(crate) id: ContentId,
+    /// Whose answer to trust: `own`, `members`, or `label:NAME` and machines' names or ids,
+    /// separated by commas [default: as configured].
+    #[arg(long, value_name = "WHOSE")]
+    accept: Option<Whose>,
     #[command(flatten)]
     printing: PrintArgs,
     #[command(flatten)]
@@ -48,16 +54,26 @@ pub(crate) struct GetArgs {
 /// `evalmesh get`: prints the stored answer with this id. Never runs a program.
 #[expect(clippy::disallowed_methods, reason = "prints how long it took")]
 pub(crate) fn get(args: &GetArgs) -> Result<u8, Failure> {
+    let whose = Whose::or_variable(Whose::resolve(args.accept.as_ref(), &args.node.data)?)?;
     let (answer, took) = runtime()?.block_on(async {
         // The empty set grants no capabilities to programs, since none will run.
         let node = args.node.open(&BTreeSet::new()).await?;
+        let node = Whose::narrow(node, whose);
         let start = std::time::Instant::now();
-        let answer = node.get(args.id).await;
+        let answer = async { checked(&node, node.get(args.id).await?).await }.await;
         node.close().await;
         Ok::<_, Failure>((answer?, start.elapsed()))
     })?;
     args.printing.show(&answer, took, &Mounts::default(), true, &args.node.data)?;
     Ok(if answer.reply.status.is_ok() { exit::OK } else { exit::PROGRAM_STATUS })
+}
+
+/// Refuses a command's answer that was made from a part which this caller would not use.
+#[cfg_attr(not(unix), expect(unused, reason = "only Unix has commands"))]
+pub(super) async fn checked(node: &Host, answer: Answer) -> Result<Answer, EvalError> {
+    #[cfg(unix)]
+    crate::commands::check_parts(node, &answer).await?;
+    Ok(answer)
 }
 
 impl PrintArgs {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use tokio::sync::watch;
 
-use super::answer::{print_outputs, print_summary};
+use super::answer::{checked, print_outputs, print_summary};
 use super::files::read_stdin;
 use super::spinner::Spinner;
 use crate::cli::names::Whose;
@@ -58,7 +58,10 @@ pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
         let started = Stopwatch::start();
         let outcome = async {
             match node.follow_answer(session, args.id, whose.clone()).await {
-                Ok(answer) => Ok((answer, started.elapsed())),
+                Ok(answer) => {
+                    let narrow = Whose::narrow(node.clone(), whose.clone());
+                    Ok((checked(&narrow, answer).await?, started.elapsed()))
+                }
                 Err(error @ EvalError::NotHeld { .. }) => {
                     let hint = "nothing with this id is running; see `evalmesh status`";
                     Err(Failure::new(exit::NOT_HELD, error.to_string(), hint))

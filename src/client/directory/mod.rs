@@ -195,6 +195,13 @@ impl Directory {
             TrustCall::HasRetraction(id) => {
                 TrustResponse::AnyRetracted(self.retracted_until(id)?.is_some())
             }
+            TrustCall::AnyWithdrawn(ids) => {
+                let mut is_any = false;
+                for id in ids {
+                    is_any |= self.retracted_until(id)?.is_some() && self.record_of(id).is_none();
+                }
+                TrustResponse::AnyRetracted(is_any)
+            }
             TrustCall::AcceptedRecord(id, _) => {
                 TrustResponse::Record(self.record_of(id).map(Box::new))
             }

@@ -61,22 +61,32 @@ impl Host {
 
     /// Whether this node has an answer to question `id` that is within [`Self::max_age`].
     pub(crate) async fn has_fresh(&self, id: ContentId) -> Result<bool, EvalError> {
-        Ok(self.record_of(id).await?.is_some_and(|record| self.is_recent(&record)))
+        let Some(record) = self.record_of(id).await? else { return Ok(false) };
+        self.is_recent(&record).await
     }
 
     /// Retracts this node's answer to question `id` if it is older than [`Self::max_age`].
     pub(crate) async fn retract_if_expired(&self, id: ContentId) -> Result<(), EvalError> {
         if self.settings.max_age.is_some()
             && let Some(old) = self.record_of(id).await?
-            && !self.is_recent(&old)
+            && !self.is_recent(&old).await?
         {
             self.retract(id, old.answer()).await?;
         }
         Ok(())
     }
 
-    fn is_recent(&self, record: &Record) -> bool {
-        self.settings.max_age.is_none_or(|max_age| record.is_fresh(self.now(), max_age))
+    async fn is_recent(&self, record: &Record) -> Result<bool, EvalError> {
+        let Some(max_age) = self.settings.max_age else { return Ok(true) };
+        let age = Record::age_since(self.made_at(record).await?, self.now());
+        Ok(age.is_some_and(|age| age <= max_age))
+    }
+
+    /// [`Record::made_at`], less what the node knows the producer's clock to be ahead.
+    pub(crate) async fn made_at(&self, record: &Record) -> Result<u64, EvalError> {
+        let time = self.call_if_known(calls::accepted_time(record.request, self.accepted()));
+        let time = Box::pin(time).await?.flatten().filter(|it| it.answer == record.answer());
+        Ok(time.map_or(u64::MAX, |it| it.made_at).min(record.made_at()))
     }
 
     /// The earliest time of an answer that replaces this one. The node may have that already.

@@ -214,7 +214,7 @@ impl Question {
             }
             search_path = Arc::new(SearchPath::new(Vec::new()));
         }
-        add_escaped_paths(&mut variables, &dirs);
+        add_place(&mut variables, &dirs);
         let is_check = match rule.kind {
             PartKind::Command => project.is_check(&argv),
             kind => {
@@ -304,7 +304,7 @@ impl Question {
         let dirs = BaseDirs::new(workspace);
         let mut variables = Variables::new(env, project.profiles(), &dirs);
         identity.add_to(&mut variables);
-        add_escaped_paths(&mut variables, &dirs);
+        add_place(&mut variables, &dirs);
         add_way(&mut variables, env, cwd, &dirs);
         Some(failures_key(with_invocation(system_key(), &project, &dirs, cwd, argv), &variables))
     }
@@ -483,9 +483,13 @@ fn add_way(variables: &mut Variables, env: &[(OsString, OsString)], cwd: &Path, 
     }
 }
 
-/// Puts the paths of the workspace and the home directory into a key, if tools would escape them.
-/// They could then be neither found nor rewritten, and a script that lacks quotes fails only there.
-fn add_escaped_paths(variables: &mut Variables, dirs: &BaseDirs) {
+/// Puts into a key what is unusual about the workspace and the home directory.
+fn add_place(variables: &mut Variables, dirs: &BaseDirs) {
+    if let Some(acl) = identity::default_acl(&dirs.workspace) {
+        variables.add_setting("the project's default ACL", &acl);
+    }
+    // A path that tools would escape could be neither found nor rewritten, and a script that lacks
+    // quotes fails only there.
     let named =
         [("the project's path", Some(&dirs.workspace)), ("the home's path", dirs.home.as_ref())];
     for (name, dir) in named {
@@ -506,7 +510,7 @@ fn environment(project: &Project, dirs: &BaseDirs) -> (Vec<(OsString, OsString)>
     }
     let mut variables = Variables::new(&env, project.profiles(), dirs);
     Identity::current().add_to(&mut variables);
-    add_escaped_paths(&mut variables, dirs);
+    add_place(&mut variables, dirs);
     (env, variables)
 }
 
@@ -537,7 +541,6 @@ fn with_invocation<'a>(
     argv: impl IntoIterator<Item = &'a String>,
 ) -> Digest {
     let key = key.with(project.to_bytes()).with(dirs.portable_name(cwd));
-    let key = identity::default_acl(&dirs.workspace).into_iter().fold(key, Key::with);
     argv.into_iter().map(|arg| portable_text(arg.as_bytes(), dirs)).fold(key, Key::with).finish()
 }
 

@@ -293,12 +293,7 @@ impl<'a> Cache<'a> {
                 if self.question.part.is_some() {
                     let record = self.host.record_with(entry.id, reply.answer()).await?;
                     let Some(record) = record else { continue };
-                    let mut part = self.as_part(state, &reply, Some(&record))?;
-                    part.replayed_from = Some(self.host.supplier_of(&record).await?);
-                    // It was held against the accepted failures, but not against the others.
-                    part.start = start;
-                    part.start.learn(&self.refuted);
-                    self.part = Some(part);
+                    self.part = Some(self.as_replayed_part(state, &reply, &record, start).await?);
                 }
                 self.answer = Some((entry.id, origin));
                 let is_from_bucket =
@@ -401,18 +396,20 @@ impl<'a> Cache<'a> {
         let own: Vec<_> = self.added.iter().map(|(state, _)| *state).collect();
         let admitted = self.admit(&own, doubt.is_some(), &reply, &inputs).await;
         if is_part {
-            self.part = Some(self.as_part(state, &reply, None)?);
+            self.part = Some(self.as_part(state, &reply)?);
         }
         match (admitted, unfit) {
             (Ok(()) | Err(Unrecordable::FirstFailure), Some(reason)) => return Err(reason),
             (admitted, _) => admitted?,
         }
-        let entry = self.put_answer(state, self.traced(reply.clone(), &all_inputs)).await?;
+        let traced = self.traced(reply.clone(), &all_inputs);
+        let (entry, recorded) = self.put_answer(state, traced).await?;
         let list = (state.scope, list);
         if self.question.is_compiler() {
             return Ok(list);
         }
-        let mut verdict = entry::encode(&Verdict::new(self.question, &reply, entry.id, doubt));
+        let verdict = Verdict::new(self.question, &reply, entry.id, recorded, doubt);
+        let mut verdict = entry::encode(&verdict);
         // A record has a label only if the node had it when the run began.
         verdict.facts.duration = took;
         let (verdict_state, verdict_inputs) =
@@ -441,16 +438,17 @@ impl<'a> Cache<'a> {
         &mut self,
         state: State,
         answer: Evaluated,
-    ) -> Result<Entry<'a>, EvalError> {
+    ) -> Result<(Entry<'a>, Option<PartAnswer>), EvalError> {
         let has_passed = answer.reply.status.is_ok();
         Box::pin(self.replace_earlier(Some(state))).await?;
         let entry = self.entry(ANSWER_KIND, state)?;
         entry.put(answer).await?;
         self.answer = Some((entry.id, Origin::Computed));
+        let recorded = self.host.record_of(entry.id).await?.as_ref().and_then(PartAnswer::of);
         if let Some(part) = self.part.as_mut().filter(|_| has_passed) {
-            part.answer = self.host.record_of(entry.id).await?.as_ref().and_then(PartAnswer::of);
+            part.answer = recorded;
         }
-        Ok(entry)
+        Ok((entry, recorded))
     }
 
     /// Fetches the record of the newest answer, if that is on another node.

@@ -19,18 +19,18 @@ use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::Manifest;
 use crate::commands::workspace::clues::Clues;
 use crate::commands::workspace::history::History;
-use crate::error::{EvalError, NotHeld};
+use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::entry::decode;
 use crate::memo::state::BaseDirs;
 use crate::message::Topic;
 use crate::node::Selection;
-use crate::node::control::calls;
 use crate::record::{Record, Root, RootKind};
 
 /// Limit on the differences that a message names.
 const MAX_LISTED: usize = 5;
 const REFUTED: &str = "its earlier answer was refuted, and it has not been cached since";
+const RETRACTED: &str = "its answer was retracted, and it has not been cached since";
 const OTHER_FOLDER: &str = "its answer needs what it left in caches, and is for another directory";
 const OTHER_STREAMS: &str = "its standard streams differ: which are terminals and how wide, \
                              whether they are merged, or the kind of standard input";
@@ -69,6 +69,7 @@ pub(crate) async fn ran(
         None => Err(match &cache.declined {
             Some(reason) => vec![reason.to_string()],
             None if cache.was_refuted() => vec![REFUTED.to_owned()],
+            None if cache.was_withdrawn().await? => vec![RETRACTED.to_owned()],
             None => or_else_unknown(differences(&cache, &history, true).await?),
         }),
     };
@@ -136,8 +137,10 @@ pub(crate) async fn explain(
     }
     let verdict = find_verdict(&mut cache, &history).await?;
     let has_verdict = verdict.is_some();
+    let was_withdrawn = cache.was_withdrawn().await?;
     let differing = differences(&cache, &history, !has_verdict).await?;
     reasons = match (verdict, differing) {
+        (None, _) if was_withdrawn && !cache.was_refuted() => vec![RETRACTED.to_owned()],
         (Some(Ran { other_variables: Some(names), .. }), _) => {
             let hint = hint_for_variables(&names, question).map(str::to_owned);
             [describe_variables(&names)].into_iter().chain(hint).collect()
@@ -210,7 +213,7 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
         for (entry, is_exact) in cache.verdicts(state)?.into_iter().zip([true, false]) {
             let reply = entry.get_fresh().await?;
             let Some(verdict) = reply.as_ref().and_then(decode::<Verdict>) else { continue };
-            if is_retracted(host, verdict.output).await?
+            if verdict.is_retracted(host).await?
                 || !cache.holds(verdict.status == 0, &verdict.start, &verdict.parts).await?
             {
                 continue;
@@ -241,16 +244,6 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
         }
     }
     Ok(nearest)
-}
-
-async fn is_retracted(host: &Host, answer: ContentId) -> Result<bool, EvalError> {
-    let may_be = match host.why_missing(answer).await? {
-        None => false,
-        Some(NotHeld::Retracted) => true,
-        Some(_) => host.call_if_known(calls::has_retraction(answer)).await?.unwrap_or(false),
-    };
-    // A peer may have the answer that has replaced the retracted one.
-    Ok(may_be && host.fetch_record(answer).await?.is_none())
 }
 
 /// The verdict of a clean build says nothing about a checkout in which the build tool would use

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::client::Host;
 use crate::commands::key::input;
 use crate::commands::key::question::Question;
 use crate::commands::reasons::doubt::Doubt;
@@ -15,8 +16,11 @@ use crate::commands::watcher::Target;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::Origin;
 use crate::commands::workspace::staleness::Staleness;
+use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, Digest};
 use crate::memo::refuted::{Start, UsedPart};
+use crate::node::control::calls;
+use crate::node::trust::PartAnswer;
 use crate::reply::{Reply, Status};
 
 /// The kind of their records.
@@ -28,6 +32,8 @@ pub(crate) struct Verdict {
     pub(crate) status: i32,
     /// The id of the answer, which has its output.
     pub(crate) output: ContentId,
+    /// This run's answer. Other runs and producers have the same id.
+    answer: Option<PartAnswer>,
     pub(crate) doubt: Option<Doubt>,
     /// The hash of all its variables together, and their names.
     pub(crate) variables: Digest,
@@ -45,12 +51,14 @@ impl Verdict {
         question: &Question,
         reply: &Reply,
         output: ContentId,
+        answer: Option<PartAnswer>,
         doubt: Option<Doubt>,
     ) -> Self {
         let (start, parts) = Manifest::start_and_parts_of(reply);
         Self {
             status: if let Status::Exit(code) = reply.status { code } else { 1 },
             output,
+            answer,
             doubt,
             variables: question.variables.digest(),
             names: question.variables.names(),
@@ -59,6 +67,17 @@ impl Verdict {
             start,
             targets: Manifest::targets_of(reply),
         }
+    }
+
+    /// Whether the answer of its run has been retracted. The node need not hold that.
+    pub(crate) async fn is_retracted(&self, host: &Host) -> Result<bool, EvalError> {
+        if let Some(answer) = self.answer {
+            let call = calls::any_retracted(vec![answer], host.accepted());
+            if let Some(is_retracted) = host.call_if_known(call).await? {
+                return Ok(is_retracted);
+            }
+        }
+        Ok(host.why_missing(self.output).await? == Some(NotHeld::Retracted))
     }
 
     /// A file that is gone while others remain. Nothing tells whether its job would run again.

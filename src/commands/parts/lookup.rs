@@ -101,12 +101,13 @@ impl Lookup {
             }
         }
         in_time(cache.find_all_states()).await?;
+        let must_run_parts = in_time(cache.must_run_parts()).await?;
         let rejection = self.rejected.first().map(|(_, why)| why.clone());
         Ok(Found::Miss(Box::new(Miss {
             declined: cache.declined.clone().or(rejection),
             downloads: std::mem::take(&mut cache.downloads),
             is_flaky: cache.is_flaky(),
-            before: cache.suspend(),
+            before: cache.suspend(must_run_parts),
         })))
     }
 }

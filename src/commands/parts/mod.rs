@@ -255,7 +255,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         let must_run = must_run
             || is_repeated
             || may_stamp
-            || self.is_within_refuted()
+            || self.is_within_withdrawn()
             || self.store.cache.is_fresh
             || self.whole.always_runs()
             || with_probability(self.store.cache.verified_percent);
@@ -349,10 +349,10 @@ impl<'a, 'w> Parts<'a, 'w> {
         Ok(order)
     }
 
-    /// Whether the current process belongs to a part that was refuted. A replay might hide why.
-    fn is_within_refuted(&self) -> bool {
+    /// Whether the current process belongs to a part that was refuted or retracted.
+    fn is_within_withdrawn(&self) -> bool {
         let outer = self.processes[self.current].parts.iter();
-        outer.filter_map(|(part, _)| self.running.get(part)).any(|it| it.before.was_refuted)
+        outer.filter_map(|(part, _)| self.running.get(part)).any(|it| it.before.must_run_parts)
     }
 
     /// Begins to follow the run of the current process's part.

@@ -194,7 +194,7 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
             Box::pin(cache.replace_earlier(None)).await?;
             failures::remove_secrets(&mut read, cache.question);
             let (list, stored) = failures::store_list(cache.host, &read).await;
-            done.part = Some(cache.suspend().into_unrecorded_pass(stored.is_ok().then_some(list)));
+            done.part = Some(cache.into_unrecorded_pass(stored.is_ok().then_some(list)));
             done.not_kept = stored.err().map(Into::into);
         }
         Ending::Failed(Failure { status, reason, inputs, read }) => {

@@ -277,6 +277,9 @@ impl Manifest {
     /// A reply's manifest, and the data of its files.
     fn with_data(reply: &Reply) -> Option<(Self, &[u8])> {
         let [data, manifest] = &reply.files[..] else { return None };
+        if [data, manifest].map(|file| file.path.as_str()) != FILE_NAMES {
+            return None;
+        }
         let data = data.data.bytes().map_or(&[][..], |bytes| bytes);
         Some((postcard::from_bytes(manifest.data.bytes()?).ok()?, data))
     }

@@ -21,7 +21,6 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::id::Digest;
 use crate::memo::contents;
 use crate::memo::entry::Key;
-use crate::message::Subject;
 use crate::node::{GENERATION_FILE, WORKSPACES_DIR, unix_micros};
 use crate::private_files;
 
@@ -201,17 +200,6 @@ impl History {
         if parts.has_grown {
             let _ = self.write("cheap 1", &parts.since);
         }
-    }
-
-    /// The parts of this command, if it was the last one here that had a flaky part. Such a run has
-    /// no answer that would name them.
-    pub(crate) fn flaky_parts(&self, key: Digest) -> Vec<Subject> {
-        let last: Option<(Digest, Vec<Subject>)> = self.read("flaky parts 1");
-        last.filter(|(of, _)| *of == key).map(|(_, parts)| parts).unwrap_or_default()
-    }
-
-    pub(crate) fn save_flaky_parts(&self, key: Digest, parts: Vec<Subject>) {
-        let _ = self.write("flaky parts 1", &Some((key, parts)));
     }
 
     /// See `lookup::test_files`.

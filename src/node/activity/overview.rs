@@ -238,7 +238,7 @@ impl Node {
     }
 
     /// A member's summary, and how far its clock is ahead.
-    async fn ask_summary(&self, peer: NodeId) -> Option<(Summary, f64)> {
+    pub(in crate::node) async fn ask_summary(&self, peer: NodeId) -> Option<(Summary, f64)> {
         let asked_at = self.unix_micros();
         let json = timeout(PEER_PATIENCE, self.ask_summary_json(peer)).await.ok()??;
         let now = Duration::from_micros(asked_at.midpoint(self.unix_micros()));

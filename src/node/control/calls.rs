@@ -265,6 +265,10 @@ pub(crate) fn has_retraction(id: ContentId) -> Typed<bool> {
     trust!(TrustCall::HasRetraction(id), TrustResponse::AnyRetracted(has) => has)
 }
 
+pub(crate) fn any_withdrawn(ids: Vec<ContentId>) -> Typed<bool> {
+    trust!(TrustCall::AnyWithdrawn(ids), TrustResponse::AnyRetracted(any) => any)
+}
+
 pub(crate) fn bucket(call: BucketCall) -> Typed<BucketResponse> {
     let makes_key = matches!(call, BucketCall::MakeKey(_));
     let typed = typed!(Call::Bucket(call), Response::Bucket(response) => response);

@@ -128,9 +128,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             self.checked_identity()?.warn_once(FROM_THE_FUTURE);
             return Ok(true);
         }
-        let Some(record) = record else { return Ok(false) };
-        let is_its_own = record.answer() == answer.reply.answer();
-        Ok(is_its_own && record.has_real_time() && record.made_at() < earliest)
+        let own = record.filter(|record| record.answer() == answer.reply.answer());
+        let Some(record) = own else { return Ok(false) };
+        let made_at = host.made_at(&record).await?;
+        Ok(made_at < earliest && (record.has_real_time() || made_at < record.made_at()))
     }
 
     /// The digest of the answer to a question, unless it or one that it was made from has been

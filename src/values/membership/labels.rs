@@ -273,6 +273,17 @@ mod tests {
     }
 
     #[test]
+    fn a_label_that_ends_with_a_demotion_outdates_only_derived_answers_with_a_label() {
+        let Fleet { founder, member, mut members, label, .. } = fleet(true);
+        let me = founder.node();
+        members.merge_labels(me, [label]);
+        let trust = crate::membership::Trust { me, members: members.clone().into(), lost_at: 0 };
+        members.merge(me, members.demote(&founder, member.node()));
+        let trust = trust.with_members(members.into(), 1);
+        assert!(trust.members.label_lost_at > 0 && trust.lost_at == 0);
+    }
+
+    #[test]
     fn an_inviter_that_is_promoted_again_can_give_the_label_anew() {
         let Fleet { founder, member, runner, mut members, label } = fleet(true);
         let me = founder.node();

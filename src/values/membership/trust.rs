@@ -7,7 +7,8 @@
 //! answers that were begun before it.
 //!
 //! A node with a label trusts only records with that label, and puts it on those that it makes. So
-//! a labelled answer is made from labelled answers alone.
+//! a labelled answer is made from labelled answers alone. The loss of a label, other than by the
+//! end of a short-lived membership, invalidates the derived answers that have one.
 
 use std::sync::Arc;
 
@@ -49,13 +50,18 @@ impl Trust {
                 && !has_expired(node, invited_by)
         };
         let any_expelled = self.members.admissions().any(was_expelled);
-        let lost_at = if any_expelled { now.saturating_add(REVOCATION_DELAY_MICROS) } else { 0 };
-        let lost_at = self.lost_at.max(lost_at);
-        let has_label = |(node, _): &(NodeId, Admission)| self.members.label(*node).is_some();
-        let mut label_lost_at = self.members.label_lost_at;
-        if self.members.admissions().filter(has_label).any(was_expelled) {
-            label_lost_at = lost_at;
-        }
+        // Its inviter may have been demoted, or it may have joined with another label.
+        let has_lost_label = |(node, admission): (NodeId, Admission)| {
+            let Some(tenure) = self.members.tenure(node) else { return false };
+            let is_changed = members.is_member(node) && members.tenure(node) != Some(tenure);
+            was_expelled((node, admission)) || (node != self.me && is_changed)
+        };
+        let any_label_lost = self.members.admissions().any(has_lost_label);
+        let advance = |time: u64, is_due: bool| {
+            if is_due { time.max(now.saturating_add(REVOCATION_DELAY_MICROS)) } else { time }
+        };
+        let lost_at = advance(self.lost_at, any_expelled);
+        let label_lost_at = advance(self.members.label_lost_at, any_label_lost);
         if members.label_lost_at != label_lost_at {
             Arc::make_mut(&mut members).label_lost_at = label_lost_at;
         }

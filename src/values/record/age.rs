@@ -41,11 +41,6 @@ impl Record {
         is_believable.then(|| Duration::from_micros(now.saturating_sub(made_at)))
     }
 
-    /// Whether the record is known to be at most `max_age` old at `now`.
-    pub(crate) fn is_fresh(&self, now: u64, max_age: Duration) -> bool {
-        self.age(now).is_some_and(|age| age <= max_age)
-    }
-
     /// What the producer's clock showed when it made the record, less the pauses of its run.
     pub(crate) fn made_at(&self) -> u64 {
         real_time(self.fuel, self.observed_at)
@@ -156,7 +151,6 @@ mod tests {
             facts.note_postdating(clock, observed_at);
             let record = Record { observed_at, fuel: facts.fuel, ..record() };
             assert_eq!(record.age(NOW), seconds.map(Duration::from_secs), "{clock} {observed_at}");
-            assert_eq!(record.is_fresh(NOW, Duration::from_secs(2)), seconds == Some(0));
             assert_eq!(record.reply_with([]).facts.fuel, None);
         }
     }

@@ -96,3 +96,17 @@ fn run_forget_of_a_colleagues_command_holds_in_the_fleet_only_for_an_administrat
     wait_for("the producer", || !would_hit(&producer));
     assert!(!producer.hits(&check) && producer.hits(&check));
 }
+
+#[test]
+fn a_derived_answer_is_not_used_after_its_node_has_left_the_fleet_and_restarted() {
+    let [founder, desk] = office(["", ""]);
+    let lattice = |machine: &Machine, height: &str| {
+        machine.wasm(&["--capability", "eval", &guest("lattice"), "2", height]).0
+    };
+    lattice(&founder, "2");
+    let derived = lattice(&desk, "3");
+    assert!(desk.has(&derived));
+    desk.ok(&["leave"]);
+    desk.stop();
+    assert!(!desk.has(&derived));
+}

@@ -6,6 +6,7 @@ mod failures;
 mod forgetting;
 mod nested;
 mod outputs;
+mod same_id;
 
 use super::*;
 use crate::cache::Cache;

@@ -33,6 +33,7 @@ _TIMER = (
 )
 _OVERTAKEN = "another run was recorded first"
 _MOVED = "its node has ended, and an input or a nested answer has changed during the run"
+_UNKNOWN_PRODUCERS = "its node has ended, and only that knew whose answers its calls have got"
 _CHANGED = "its arguments were changed during the call; copy them before changing them"
 
 
@@ -215,6 +216,10 @@ class Exchange(Lookup):
         return await self._record_on_next_node(data)
 
     async def _record_on_next_node(self, data: Any) -> Any:
+        # A tape has no producers.
+        if self._was_served and self.is_memoised and not self._is_taped():
+            warn_once(f"the result of `{self.tool.name}` is not cached: {_UNKNOWN_PRODUCERS}")
+            self._is_volatile = True
         was_volatile = self._is_volatile
         try:
             name, end = await self._ask_next_node(data)

@@ -122,6 +122,7 @@ class Lookup:
         self._reads: list[tuple[dict[str, Any], Any]] = []
         self._items: list[Any] = []
         self._calls: list[_nested.Made] = []
+        self._was_served = False
         self._policy = self.request.get("policy")
 
     def withdraw(self) -> None:
@@ -515,6 +516,11 @@ class Lookup:
     @property
     def claim(self) -> tuple[_http.Address, str] | None:
         return self._claim
+
+    def claim_for_request(self) -> str | None:
+        """What a model call or a program sends, so that the node notes whose answer it gets."""
+        self._was_served = True
+        return self._claim[1] if self._claim else None
 
     def accepted(self) -> str | None:
         """Its own `accept`, or else that of its caller."""

@@ -136,8 +136,8 @@ def _headers_of(exchange: Any) -> dict[str, str]:
         # Without the tool's code, so that an edit keeps the answers to unchanged prompts.
         call = to_json([exchange.tool.name, request["arguments"], sample])
         headers[_CALL] = hashlib.sha256(call.encode(errors="replace")).hexdigest()[:16]
-    if claim := exchange.claim:
-        headers[_CLAIM] = claim[1]
+    if claim := exchange.claim_for_request():
+        headers[_CLAIM] = claim
     if _is_refresh(exchange):
         headers[_REFRESH] = f"{exchange.process}.{exchange.began}" if _CALL in headers else "1"
     return headers

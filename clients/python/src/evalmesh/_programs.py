@@ -165,8 +165,8 @@ async def start(path: str, request: dict[str, Any], blocking: bool) -> Connectio
     run = _runs.current.get()
     if run and (accept := run.accepted()):
         request = request | {"accept": accept}
-    if run and (claim := run.claim):
-        path += f"?claim={claim[1]}"
+    if run and (claim := run.claim_for_request()):
+        path += f"?claim={claim}"
     try:
         return await _node.post(path, request, blocking)
     except Unavailable as error:

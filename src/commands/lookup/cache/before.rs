@@ -23,18 +23,14 @@ pub(crate) struct Before {
     looked_up_at: SystemTime,
     start: Start,
     bucket: super::BucketIndex,
-    pub(crate) was_refuted: bool,
+    /// See [`Cache::must_run_parts`].
+    pub(crate) must_run_parts: bool,
 }
 
 impl Before {
     /// Whether the part has never been recorded, with any inputs.
     pub(crate) fn is_new(&self) -> bool {
         self.states.is_empty()
-    }
-
-    /// How a command names a part that has passed, but has no answer of its own.
-    pub(crate) fn into_unrecorded_pass(self, list: Option<ListHash>) -> UsedPart {
-        UsedPart { has_passed: true, list, start: self.start, ..UsedPart::default() }
     }
 }
 
@@ -86,10 +82,14 @@ impl<'a> Cache<'a> {
         Ok(!self.verdicts_in(&self.states).await?.is_empty())
     }
 
-    pub(crate) fn suspend(self) -> Before {
-        let was_refuted = self.was_refuted();
+    /// How a command names a part that has passed, but has no answer of its own.
+    pub(crate) fn into_unrecorded_pass(self, list: Option<ListHash>) -> UsedPart {
+        UsedPart { has_passed: true, list, start: self.start, ..UsedPart::default() }
+    }
+
+    pub(crate) fn suspend(self, must_run_parts: bool) -> Before {
         let Self { states, fingerprints, outputs, looked_up_at, start, bucket, .. } = self;
-        Before { states, fingerprints, outputs, looked_up_at, start, bucket, was_refuted }
+        Before { states, fingerprints, outputs, looked_up_at, start, bucket, must_run_parts }
     }
 
     pub(crate) fn resume(&mut self, before: Before) {

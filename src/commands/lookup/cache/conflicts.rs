@@ -13,7 +13,7 @@ use crate::commands::lookup::verdict::Verdict;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::{Manifest, input_of_failures};
-use crate::error::{EvalError, NotHeld};
+use crate::error::EvalError;
 use crate::id::{ContentId, NodeId};
 use crate::memo::FLAKY;
 use crate::memo::entry::{self, Key};
@@ -97,24 +97,40 @@ impl Cache<'_> {
     }
 
     /// How the command around this part names its reply.
-    pub(super) fn as_part(
-        &self,
-        state: State,
-        reply: &Reply,
-        replayed: Option<&Record>,
-    ) -> Result<UsedPart, EvalError> {
+    pub(super) fn as_part(&self, state: State, reply: &Reply) -> Result<UsedPart, EvalError> {
         let subject = Subject::in_state(self.topic()?, state.digest);
         Ok(UsedPart {
             has_passed: reply.status.is_ok(),
-            answer: replayed.filter(|_| reply.status.is_ok()).and_then(PartAnswer::of),
-            list: None,
             is_compiler: self.question.is_compiler(),
             subject: Some(subject),
-            failed_topic: None,
             start: self.start.clone(),
             earlier: self.refuted.times_of(subject).collect(),
-            replayed_from: None,
-            made_at: replayed.map(Record::made_at),
+            ..UsedPart::default()
+        })
+    }
+
+    /// The same for a replay of this record. `start` is that of its run.
+    pub(super) async fn as_replayed_part(
+        &self,
+        state: State,
+        reply: &Reply,
+        record: &Record,
+        mut start: Start,
+    ) -> Result<UsedPart, EvalError> {
+        // It was held against the accepted failures, but not against the others.
+        start.learn(&self.refuted);
+        // The age of a compiler's answer does not count.
+        let made_at = if self.question.is_compiler() {
+            record.made_at()
+        } else {
+            self.host.made_at(record).await?
+        };
+        Ok(UsedPart {
+            answer: PartAnswer::of(record).filter(|_| reply.status.is_ok()),
+            replayed_from: Some(self.host.supplier_of(record).await?),
+            made_at: Some(made_at),
+            start,
+            ..self.as_part(state, reply)?
         })
     }
 
@@ -416,7 +432,7 @@ impl Cache<'_> {
         for &state in states {
             let [exact, _] = self.verdicts(state)?;
             if let Some(verdict) = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>)
-                && self.host.why_missing(verdict.output).await? != Some(NotHeld::Retracted)
+                && !verdict.is_retracted(self.host).await?
             {
                 found.push(FoundVerdict { state, id: exact.id, verdict });
             }

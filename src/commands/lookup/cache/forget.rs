@@ -65,6 +65,25 @@ impl Cache<'_> {
         Ok(Forgotten::Answers(answers))
     }
 
+    /// Whether an answer or verdict for the lookup's states was retracted, and has no successor.
+    pub(crate) async fn was_withdrawn(&self) -> Result<bool, EvalError> {
+        let mut ids = Vec::new();
+        for state in &self.states {
+            let [verdict, _] = self.verdicts(*state)?;
+            ids.extend([self.entry(ANSWER_KIND, *state)?.id, verdict.id]);
+        }
+        if ids.is_empty() {
+            return Ok(false);
+        }
+        Ok(self.host.call_if_known(calls::any_withdrawn(ids)).await?.unwrap_or(false))
+    }
+
+    /// Whether a replayed part might bring back an answer that was refuted or withdrawn. Its parts
+    /// may be tied to this checkout, so that whoever has withdrawn it could not find them.
+    pub(crate) async fn must_run_parts(&self) -> Result<bool, EvalError> {
+        Ok(self.was_refuted() || (!self.question.is_compiler() && self.was_withdrawn().await?))
+    }
+
     /// The [`Trace::inputs_digest`]s of the records here that have the present [`Sources`], but may
     /// be tied to another checkout or machine.
     async fn digests_of_other_places(&self, call: ContentId) -> Result<Vec<Digest>, EvalError> {

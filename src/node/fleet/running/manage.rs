@@ -8,13 +8,14 @@ use super::network::{KNOWN_PEERS_FILE, start_network};
 use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::id::NodeId;
-use crate::membership::{Admission, IssuedInvitation, Members, Role};
+use crate::membership::{Admission, IssuedInvitation, Members, REVOCATION_DELAY_MICROS, Role};
 use crate::node::driver::Driver;
 use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
 use crate::node::fleet::file::Fleet;
 use crate::node::fleet::machines;
 use crate::node::fleet::machines::{Machine, Standing};
 use crate::node::status::Expelled;
+use crate::node::time_file::TimeFile;
 use crate::node::{FleetError, Invitation, Node, spawn, unix_micros};
 
 /// How long a node that leaves waits for a member to learn of it.
@@ -231,7 +232,10 @@ impl Node {
         if members.is_member(me) && !others.is_empty() {
             is_heard = self.wait_until_heard().await?;
         }
-        let forget = |stored: &mut Option<Fleet>| {
+        // Its own derived answers may rest on those of the members that it is about to lose.
+        let (node, lost_at) = (self.clone(), self.unix_micros() + REVOCATION_DELAY_MICROS);
+        let forget = move |stored: &mut Option<Fleet>| {
+            node.save_time(TimeFile::LeftAt, lost_at);
             *stored = None;
             Ok(())
         };

@@ -148,3 +148,33 @@ fn a_failure_in_a_generated_directory_ends_the_command_that_makes_it() {
     fs::remove_dir_all(machine.path("project/out")).expect("removed");
     assert!(!machine.has_passed(&line));
 }
+
+#[test]
+fn a_withdrawn_answer_is_not_made_again_from_the_parts_of_an_earlier_producer() {
+    let [founder, desk, laptop] = office(["", "", ""]);
+    // The path that the part prints ties it to its checkout. The whole hides that.
+    let line = ["sh", "-c", &format!("exec 2>/dev/null; {}", nested(""))];
+    for machine in [&desk, &laptop] {
+        let ended = machine.behaves("echo old; pwd >&2").attempt(&["run", "-v", "--fresh"], &line);
+        assert!(ended.is_cached(), "{ended:?}");
+    }
+    wait_for("the verdict", || founder.behaves("echo new; pwd >&2").has_passed(&line));
+    founder.attempt(&["run", "--forget"], &line);
+    let is_retracted = || desk.attempt(&["ran"], &line).out.contains("its answer was retracted");
+    wait_for("the retraction", is_retracted);
+    assert_eq!(desk.behaves("echo new; pwd >&2").run(&line).out, "new\n");
+}
+
+#[test]
+fn an_administrator_clears_the_flaky_part_of_a_command_that_has_run_elsewhere() {
+    let [founder, desk] = office(["", ""]);
+    let line = ["sh", "-c", &format!("OTHER=1 {}", nested(""))];
+    desk.behaves("exit 1").run(&line);
+    assert!(!desk.behaves("true").run(&line).is_cached());
+    founder.behaves("true");
+    wait_for("the way back", || {
+        founder.attempt(&["run", "--forget"], &line);
+        !desk.ok(&["flaky"]).0.contains("unlike")
+    });
+    assert!(desk.run(&line).is_cached());
+}
