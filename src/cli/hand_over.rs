@@ -1,4 +1,5 @@
-//! Before a node stops or leaves its fleet, waits until a keeper and the bucket have its answers.
+//! Before a node stops or leaves its fleet, waits until a keeper and the bucket have its answers,
+//! and some member has its retractions.
 //!
 //! Invariant: this never keeps the node from stopping, and never changes an exit status.
 
@@ -44,8 +45,17 @@ pub(super) async fn run(node: &Host, limit: Duration, tell: &dyn Fn(&str)) {
         return;
     }
     let tell = |line: &str| tell(&printable(line));
-    let (to_keeper, to_bucket) =
-        tokio::join!(timeout(limit, wait(node, &tell)), timeout(limit, upload(node, &tell)));
+    let (to_keeper, to_bucket, heard) = tokio::join!(
+        timeout(limit, wait(node, &tell)),
+        timeout(limit, upload(node, &tell)),
+        timeout(limit, until_heard(node, &tell))
+    );
+    if heard.is_err() {
+        tell(
+            "no member has this node's latest failures and retractions, so others may still use \
+             the answers that they end (hint: `evalmesh stop --wait TIME` sets the limit)",
+        );
+    }
     for outcome in [to_keeper, to_bucket] {
         let why = match outcome {
             Ok(Ok(())) => continue,
@@ -56,6 +66,19 @@ pub(super) async fn run(node: &Host, limit: Duration, tell: &dyn Fn(&str)) {
             ),
         };
         tell(&format!("some answers may be only on this machine: {why}"));
+    }
+}
+
+/// A fleet needs no keeper for this, since every member passes retractions on.
+async fn until_heard(node: &Host, tell: &dyn Fn(&str)) {
+    let (mut length, mut next_line) = (None, Instant::now() + LINE_INTERVAL);
+    while let Some(state) = ask(node, length).await.filter(|it| it.has_unheard) {
+        length = Some(state.length);
+        if Instant::now() >= next_line {
+            tell("handing failures and retractions over to a member");
+            next_line += LINE_INTERVAL;
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -74,7 +97,7 @@ async fn upload(node: &Host, tell: &dyn Fn(&str)) -> Result<(), String> {
 /// Fails with the reason why no keeper is known to have all answers.
 async fn wait(node: &Host, tell: &dyn Fn(&str)) -> Result<(), String> {
     // A node of an earlier release does not know the call.
-    let Some(HandOver { length, is_short_lived, mut keepers }) = ask(node, None).await else {
+    let Some(HandOver { length, is_short_lived, mut keepers, .. }) = ask(node, None).await else {
         return Ok(());
     };
     if keepers.is_empty() {

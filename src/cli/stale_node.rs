@@ -43,7 +43,8 @@ pub(super) async fn for_commands(node: Host, data_dir: &Path) -> Host {
     node.accept(Accept::Only([].into()))
 }
 
-async fn narrower_accept(node: &Host, data_dir: &Path) -> Option<Accept> {
+/// The `accept` that a restart would give the node, if that is narrower than its present one.
+pub(super) async fn narrower_accept(node: &Host, data_dir: &Path) -> Option<Accept> {
     let wanted = match Config::load(data_dir) {
         Ok(config) if *config.accept() == Accept::Members => return None,
         Ok(config) => config.accept().clone(),
@@ -53,9 +54,13 @@ async fn narrower_accept(node: &Host, data_dir: &Path) -> Option<Accept> {
             Accept::Only([].into())
         }
     };
-    // An old node cannot tell, and the next call reports one that has failed.
-    let running = node.call(calls::accept_setting()).await.ok()?;
-    if !is_wider(&running, &wanted) || is_alone(node).await {
+    // The next call reports a node that has failed.
+    let accepts_more = match node.call_if_known(calls::accept_setting()).await.ok()? {
+        Some(running) => is_wider(&running, &wanted),
+        // An old node cannot tell, but it knows no labels.
+        None => wanted.has_labels(),
+    };
+    if !accepts_more || is_alone(node).await {
         return None;
     }
     Some(wanted)

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::extension::{PeerConnection, PrivateOutput};
-use super::{Fabric, Output, Step};
+use super::{Fabric, Liveness, Output, Step, Time};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_RETRACTED;
 use crate::message::{
@@ -120,6 +120,17 @@ impl Fabric {
         if is_behind && self.fleet.members.is_member(self.config.me) {
             self.send_extension(step, to, Extension::Retractions(RetractionMessage::Have(summary)));
         }
+    }
+
+    /// Whether members that take signed retractions respond, and none has all of this node's.
+    pub(crate) fn has_unheard_retractions(&self, now: Time) -> bool {
+        let listeners = self.peers.values().filter(|peer| {
+            peer.is_member()
+                && peer.protocol >= EXTENDED_PROTOCOL
+                && peer.liveness(now) != Liveness::Dead
+        });
+        let furthest = listeners.map(|peer| peer.retractions.acknowledged).max();
+        furthest.is_some_and(|acknowledged| acknowledged < self.retractions.summary.end)
     }
 
     /// Repeats offers and requests. Called for each admitted peer in every tick.

@@ -330,6 +330,19 @@ impl Node {
         .await
     }
 
+    /// Withdraws the observations of a question so far, none of which any node holds. What rests
+    /// on an evicted answer, such as a command's verdict, may outlast it.
+    pub(super) async fn withdraw_unheld(&self, id: ContentId) -> Result<(), EvalError> {
+        let now = self.unix_micros();
+        self.issue_retractions(move |node| {
+            let trust = node.cassette().trust();
+            let of_anybody = trust.is_some_and(|it| it.members.is_administrator(it.me));
+            let answer = (id, Retraction::NO_ANSWER);
+            Ok(vec![Retraction::sign(&node.inner.identity, answer, now, of_anybody)])
+        })
+        .await
+    }
+
     /// Like [`Self::forget`], for a value that is routinely replaced by a newer one. Only connected
     /// peers are told, so that the fleet need not store the retraction for ever.
     #[cfg(feature = "build-cache")]

@@ -62,6 +62,8 @@ pub(crate) enum TrustCall {
     AreMembers(BTreeSet<Sponsor>),
     /// Whether one of these questions has a retraction, and no other answer here.
     AnyWithdrawn(Vec<ContentId>),
+    /// See [`Node::withdraw_unheld`].
+    WithdrawUnheld(ContentId),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,6 +153,9 @@ impl Node {
                 TrustResponse::AnyRetracted(any.await?)
             }
             TrustCall::Replace(ids) => self.replace(ids).await.map(|()| TrustResponse::Signed)?,
+            TrustCall::WithdrawUnheld(id) => {
+                self.withdraw_unheld(id).await.map(|()| TrustResponse::Signed)?
+            }
             TrustCall::HasRetraction(id) => {
                 let has = self.run_blocking(move || Ok(node.cassette().has_signed_retraction(id)));
                 TrustResponse::AnyRetracted(has.await?)

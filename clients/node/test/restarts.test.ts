@@ -167,5 +167,5 @@ test("a tool is not cached if only its lost node knew who ran its program", asyn
   }
   const cached = tool("checksum", checksum, PAID);
   deepEqual([await cached(), await cached(), await cached()], [1, 2, 2]);
-  match(warnings.join(), /whose answers/);
+  match((await warnings()).join(), /whose answers/);
 });

@@ -131,10 +131,11 @@ async fn retract(
     if matches!(what, Forget::Read(_)) {
         note_reach_of_path(node).await?;
     }
-    match question {
-        Some(id) if !was_found => check_nobody_holds(node, id).await,
-        _ => Ok(()),
+    if let Some(id) = question.filter(|_| !was_found) {
+        check_nobody_holds(node, id).await?;
+        node.call_if_known(calls::withdraw_unheld(id)).await?;
     }
+    Ok(())
 }
 
 /// Fails if an answer that could not be fetched may still come back. A retraction names the digest

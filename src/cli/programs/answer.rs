@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::files::Mounts;
 use crate::cli::names::{Names, Whose};
 use crate::cli::node_args::NodeArgs;
+use crate::cli::stale_node::narrower_accept;
 use crate::cli::{DataDir, Failure, exit, note, print_bytes, printable, runtime};
 use crate::client::Host;
 use crate::error::EvalError;
@@ -58,6 +59,10 @@ pub(crate) fn get(args: &GetArgs) -> Result<u8, Failure> {
     let (answer, took) = runtime()?.block_on(async {
         // The empty set grants no capabilities to programs, since none will run.
         let node = args.node.open(&BTreeSet::new()).await?;
+        let whose = match whose {
+            None => narrower_accept(&node, &args.node.data.resolve()?).await,
+            given => given,
+        };
         let node = Whose::narrow(node, whose);
         let start = std::time::Instant::now();
         let answer = async { checked(&node, node.get(args.id).await?).await }.await;

@@ -214,6 +214,7 @@ impl Directory {
             TrustCall::Accepts(..) | TrustCall::AreMembers(_) => TrustResponse::Accepts(true),
             TrustCall::UsableLabels => TrustResponse::UsableLabels(vec![None]),
             TrustCall::Invite { .. }
+            | TrustCall::WithdrawUnheld(_)
             | TrustCall::Labels
             | TrustCall::UnknownLabels(_)
             | TrustCall::Setting => return Err(io::ErrorKind::Unsupported.into()),

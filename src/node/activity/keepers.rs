@@ -16,6 +16,9 @@ pub(crate) struct HandOver {
     pub(crate) is_short_lived: bool,
     /// Empty for a reader, whose answers nobody takes.
     pub(crate) keepers: Vec<KeeperStatus>,
+    /// Whether retractions, refutations or failures are on their way to the first member.
+    #[serde(default)]
+    pub(crate) has_unheard: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +66,9 @@ impl Node {
                 },
             };
             let is_short_lived = fabric.members().member_until(me).is_some();
-            HandOver { length, is_short_lived, keepers: fabric.keepers().map(status).collect() }
+            let keepers = fabric.keepers().map(status).collect();
+            let has_unheard = fabric.has_unheard_retractions(clock.now());
+            HandOver { length, is_short_lived, keepers, has_unheard }
         })
         .await
     }

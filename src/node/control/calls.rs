@@ -269,6 +269,10 @@ pub(crate) fn any_withdrawn(ids: Vec<ContentId>) -> Typed<bool> {
     trust!(TrustCall::AnyWithdrawn(ids), TrustResponse::AnyRetracted(any) => any)
 }
 
+pub(crate) fn withdraw_unheld(id: ContentId) -> Typed<()> {
+    trust!(TrustCall::WithdrawUnheld(id), TrustResponse::Signed => ())
+}
+
 pub(crate) fn bucket(call: BucketCall) -> Typed<BucketResponse> {
     let makes_key = matches!(call, BucketCall::MakeKey(_));
     let typed = typed!(Call::Bucket(call), Response::Bucket(response) => response);
