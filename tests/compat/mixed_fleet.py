@@ -20,6 +20,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from unittest import mock
 
 from harness import GUESTS, PATIENCE, enter_namespaces
 
@@ -313,6 +314,8 @@ def with_labels(old, new, start):
     expect_refusal("status 125", new.wasm, runner, "unlabelled", "--cached-only")
     expect_refusal("label:ci", old.wasm, desk, "unlabelled", "--accept", "label:ci")
     expect_refusal("too old for labels", new.wasm, desk, "unlabelled", "--accept", "label:ci")
+    with mock.patch.dict(ENV, EVALMESH_ACCEPT="label:ci"):
+        expect_refusal("the running node accepts more", new.wasm, desk, "unlabelled")
 
     # A refutation passes through the fleet, and the old node goes on sharing.
     (founder.folder / "evalmesh.toml").write_text("ignore = ['state']")

@@ -18,6 +18,7 @@ use crate::commands::key::confinement;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
+use crate::commands::record::files::is_disk_full;
 use crate::commands::workspace::owner::Owner;
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
@@ -45,6 +46,7 @@ impl Watcher<'_> {
             return;
         }
         self.invalidate_non_symlinks(&resolved);
+        self.check_space(&resolved, change);
         // A replay does not restore extended attributes, nor their removal.
         if change == Change::SetAttributes
             && self.rules.is_restored(&resolved)
@@ -106,6 +108,18 @@ impl Watcher<'_> {
         }
         self.track_writer(&resolved, change);
         self.mark_changed(&resolved);
+    }
+
+    /// Writes are not observed, and the end of the run does not show a disk that was full until the
+    /// command has removed or emptied its own file.
+    fn check_space(&mut self, path: &Path, change: Change<'_>) {
+        if matches!(change, Change::Remove | Change::Truncate)
+            && self.changed.contains_key(path)
+            && is_disk_full(path)
+            && path.is_file()
+        {
+            self.mark_unrecordable(Unrecordable::FullDisk);
+        }
     }
 
     /// Notes whose work will be in a file. One that is changed in place gets no writer, because

@@ -132,7 +132,9 @@ fn a_pass_whose_file_a_full_disk_has_cut_short_is_not_cached() {
     let machine = Machine::new("");
     machine.behaves("true").test(&[]);
     let script = "mount -t tmpfs -o size=1m tmpfs . && cd \"$PWD\" || exit 77
-                  for n in 9 900000; do \"$0\" run -v sh -c \"seq $n > out; true\"; done";
+                  for n in 9 900000; do for end in 'wc out > count; rm out' true; do
+                      rm -f out; \"$0\" run -v sh -c \"seq $n > out; $end\"
+                  done; done";
     let mut unshare = crate::support::command("unshare");
     unshare.args(["-rm", "sh", "-c", script, env!("CARGO_BIN_EXE_evalmesh")]).stdin(Stdio::null());
     unshare.env("EVALMESH_DATA", machine.path("data")).current_dir(machine.path("project"));
@@ -140,5 +142,6 @@ fn a_pass_whose_file_a_full_disk_has_cut_short_is_not_cached() {
     if code != 0 {
         return crate::support::skip(format!("no file system can be mounted: {told}"));
     }
-    assert!(told.contains(", cached\n") && told.ends_with("its files is full\n"), "{told}");
+    let counts = [", cached\n", "its files is full\n"].map(|end| told.matches(end).count());
+    assert_eq!(counts, [2, 2], "{told}");
 }
