@@ -57,6 +57,11 @@ impl Group<'_> {
         })
     }
 
+    /// The first and the last id that a group of this call can have.
+    pub(super) fn all_of(call: ContentId) -> [ContentId; 2] {
+        [0, 0xff].map(|byte| with_prefix(prefix_of(call), [byte; 32]))
+    }
+
     fn is_replacement(self) -> bool {
         matches!(self, Self::Replaced(..) | Self::OffRoute(..))
     }

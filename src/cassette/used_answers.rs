@@ -47,10 +47,8 @@ impl Cassette {
             return true;
         }
         let set = self.inner.retractions.read();
-        let covers = |it: &&Retraction| match it.answer {
-            Retraction::NO_ANSWER => part.observed_at <= it.until,
-            named => named == part.digest,
-        };
+        // A retraction of a later observation covers the earlier ones, which that has replaced.
+        let covers = |it: &&Retraction| it.answer == part.digest || part.observed_at <= it.until;
         let cutoffs = [part.inputs, Group::ALL_INPUTS]
             .into_iter()
             .flat_map(|inputs| set.of_question(Group::Forgotten(part.call, inputs).id()));
@@ -58,5 +56,21 @@ impl Cassette {
         let cutoffs = cutoffs.filter(|it| it.by == me || it.concerns(part.producer));
         let mut covering = set.of_question(part.id).chain(cutoffs).filter(covers);
         covering.any(|it| it.of_anybody || self.counts_for(&set, it, self.own_label(), accept))
+    }
+
+    /// The time of the latest retraction that counts for a caller: of an answer to one of these
+    /// questions, or of the results of `call` for any inputs.
+    pub(crate) fn last_withdrawal(
+        &self,
+        call: ContentId,
+        questions: &[ContentId],
+        accept: &Accept,
+    ) -> Option<u64> {
+        let set = self.inner.retractions.read();
+        let named = questions.iter().flat_map(|id| set.of_question(*id));
+        let all = named.chain(set.between(Group::all_of(call)));
+        all.filter(|it| it.of_anybody || self.counts_for(&set, it, self.own_label(), accept))
+            .map(|it| it.until)
+            .max()
     }
 }

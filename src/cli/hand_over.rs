@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{bucket, note, printable};
 use crate::client::Host;
-use crate::node::activity::{ActivityCall, HandOver, KeeperState, KeeperStatus};
+use crate::node::activity::{ActivityCall, HandOver, KeeperState, KeeperStatus, Spread};
 use crate::node::bucket_calls::BucketCall;
 use crate::node::control::calls;
 
@@ -50,10 +50,10 @@ pub(super) async fn run(node: &Host, limit: Duration, tell: &dyn Fn(&str)) {
         timeout(limit, upload(node, &tell)),
         timeout(limit, until_heard(node, &tell))
     );
-    if heard.is_err() {
+    if heard != Ok(true) {
         tell(
             "no member has this node's latest failures and retractions, so others may still use \
-             the answers that they end (hint: `evalmesh stop --wait TIME` sets the limit)",
+             the answers that they end",
         );
     }
     for outcome in [to_keeper, to_bucket] {
@@ -69,17 +69,24 @@ pub(super) async fn run(node: &Host, limit: Duration, tell: &dyn Fn(&str)) {
     }
 }
 
-/// A fleet needs no keeper for this, since every member passes retractions on.
-async fn until_heard(node: &Host, tell: &dyn Fn(&str)) {
+/// Returns `false` if the node's statements may be lost. A fleet needs no keeper for them, since
+/// every member passes them on.
+async fn until_heard(node: &Host, tell: &dyn Fn(&str)) -> bool {
     let (mut length, mut next_line) = (None, Instant::now() + LINE_INTERVAL);
-    while let Some(state) = ask(node, length).await.filter(|it| it.has_unheard) {
-        length = Some(state.length);
+    while let Some(state) = ask(node, length).await {
+        match state.statements {
+            Spread::Heard => break,
+            Spread::UnderWay => length = Some(state.length),
+            // Other members come back with theirs, and `upload` reports on a bucket.
+            Spread::Stuck => return !state.is_short_lived || bucket::is_in_use(node).await,
+        }
         if Instant::now() >= next_line {
             tell("handing failures and retractions over to a member");
             next_line += LINE_INTERVAL;
         }
         sleep(POLL_INTERVAL).await;
     }
+    true
 }
 
 /// Fails with the reason why the bucket may lack answers, if there is a bucket.

@@ -80,6 +80,8 @@ pub(crate) struct Settings {
     was_empty: Arc<OnceCell<bool>>,
     /// Older answers are not used.
     pub(crate) max_age: Option<Duration>,
+    /// See `Host::expired_until`.
+    pub(crate) expired_until: Option<u64>,
     /// The nodes whose answers are trusted. `None` uses the node's default.
     pub(crate) accept: Option<Accept>,
     /// A namespace that becomes part of every cache key.

@@ -53,7 +53,6 @@ pub(crate) use self::key::search_path::{
 };
 pub(crate) use self::lookup::cache::forget_parts;
 use self::lookup::cache::{Cache, ListId};
-use self::lookup::flaky_parts;
 use self::lookup::test_files::Notes;
 use self::lookup::turn::{self, Turn};
 pub(crate) use self::lookup::{explain, nested, view};
@@ -225,12 +224,13 @@ async fn steps(
     // 3. Observe and classify.
     debug!(lists = cache.states.len(), "no answer is usable; running");
     progress.set_waits_for(None);
-    if let Some(parts) = parts.as_mut().filter(|parts| !parts.is_fresh) {
-        parts.is_fresh = cache.must_run_parts().await?;
+    if let Some(parts) = &mut parts {
+        // A cached test within it might hide what was refuted.
+        parts.is_fresh |= cache.was_refuted();
+        parts.host = parts.host.expired_until(cache.last_withdrawal().await?);
     }
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
     let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
-    note_flaky_parts(cache, &execution).await;
     let Execution { status, timed_out, took, output_error, answer, parts, tool_variables, .. } =
         execution;
     let doubt = answer.as_ref().ok().and_then(|answer| answer.doubt.clone());
@@ -275,14 +275,6 @@ async fn steps(
         tool_variables,
     };
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
-}
-
-/// Without this note, their way back is `evalmesh forget ID`.
-async fn note_flaky_parts(cache: &Cache<'_>, execution: &Execution) {
-    if !execution.flaky_parts.is_empty() {
-        let save = flaky_parts::save(cache.host, cache.question, &execution.flaky_parts);
-        let _ = timeout(RECORD_TIMEOUT, Box::pin(save)).await;
-    }
 }
 
 /// Records the answer of a run, or holds its status against earlier answers.
@@ -361,7 +353,6 @@ pub(crate) async fn observe_build(
         None => running.await?,
     };
     if let Some(mut cache) = cache {
-        note_flaky_parts(&cache, &execution).await;
         progress::credit_parts(cache.host, question, execution.parts.saved_in_all()).await;
         let _ = timeout(RECORD_TIMEOUT, Box::pin(announce_end(&mut cache, &execution))).await;
     }
@@ -431,7 +422,6 @@ pub(crate) async fn forget(
             }
         }
     }
-    flaky_parts::clear(host, question).await?;
     // A member does not take the answers of others from the fleet, as far as it knows of them.
     let foreign = host.call_if_known(calls::retracted_here_only(all.clone())).await?;
     let is_refused = matches!(flaky, Some(Forgotten::Refutation { is_cleared: false }));

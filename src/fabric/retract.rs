@@ -30,6 +30,10 @@ pub(super) struct Retractions {
     recent: VecDeque<Recent>,
     /// Describes the signed retractions in the driver's store.
     summary: RetractionSummary,
+    /// Where the last of those ends that no peer has sent.
+    own_end: u64,
+    /// Some member has acknowledged them up to here.
+    heard: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +98,7 @@ impl Fabric {
     /// The driver has loaded signed retractions, or its user has made some. Peers are told at once.
     pub(super) fn on_own_retractions(&mut self, step: &mut Step<'_>, stored: &StoredRetractions) {
         self.note_stored(step, stored);
+        self.retractions.own_end = stored.summary.end.max(self.retractions.own_end);
         for peer in self.peers.keys() {
             self.offer_retractions(step, *peer);
         }
@@ -122,15 +127,18 @@ impl Fabric {
         }
     }
 
-    /// Whether members that take signed retractions respond, and none has all of this node's.
-    pub(crate) fn has_unheard_retractions(&self, now: Time) -> bool {
-        let listeners = self.peers.values().filter(|peer| {
+    /// Whether this node has signed retractions that no member has acknowledged.
+    pub(crate) fn has_unheard_retractions(&self) -> bool {
+        self.retractions.heard < self.retractions.own_end
+    }
+
+    /// Whether a member that takes signed retractions is connected, and responds.
+    pub(crate) fn can_spread_retractions(&self, now: Time) -> bool {
+        self.peers.values().any(|peer| {
             peer.is_member()
                 && peer.protocol >= EXTENDED_PROTOCOL
                 && peer.liveness(now) != Liveness::Dead
-        });
-        let furthest = listeners.map(|peer| peer.retractions.acknowledged).max();
-        furthest.is_some_and(|acknowledged| acknowledged < self.retractions.summary.end)
+        })
     }
 
     /// Repeats offers and requests. Called for each admitted peer in every tick.
@@ -186,6 +194,9 @@ impl Fabric {
             RetractionMessage::Have(_) => self.want_retractions(step, sender),
             RetractionMessage::Want(from) => {
                 exchange.acknowledged = from;
+                if is_member {
+                    self.retractions.heard = from.max(self.retractions.heard);
+                }
                 if from < self.retractions.summary.end {
                     step.push_private(PrivateOutput::SendRetractions(sender, from));
                 }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
 use tokio::time::timeout;
 
 use super::Node;
@@ -27,9 +29,16 @@ pub(super) struct PeerClocks(Mutex<BTreeMap<NodeId, PeerClock>>);
 
 #[derive(Default)]
 struct PeerClock {
-    /// By the monotonic clock.
-    asked_at: Option<Duration>,
+    last: Option<Reading>,
     ahead: Option<Ahead>,
+}
+
+/// A request for a member's time, which may be under way.
+#[derive(Clone)]
+struct Reading {
+    /// By the monotonic clock.
+    asked_at: Duration,
+    done: Shared<BoxFuture<'static, ()>>,
 }
 
 /// A clock that has been seen ahead.
@@ -51,10 +60,14 @@ impl Node {
         if is_own_clock || record.age(self.unix_micros()).is_none() {
             return date;
         }
-        if self.inner.peer_clocks.begin_reading(producer, self.inner.clock.now().0) {
+        let now = self.inner.clock.now().0;
+        let Reading { asked_at, done } = self.inner.peer_clocks.reading(producer, now, || {
             let node = self.unguarded();
-            let reading = spawn(&self.runtime(), async move { node.read_clock(producer).await });
-            let _ = timeout(PATIENCE, reading).await;
+            let task = spawn(&self.runtime(), async move { node.read_clock(producer).await });
+            task.map(drop).boxed()
+        });
+        if let Some(patience) = (asked_at + PATIENCE).checked_sub(now) {
+            let _ = timeout(patience, done).await;
         }
         self.inner.peer_clocks.members().get(&producer).map_or(date, |clock| clock.correct(date))
     }
@@ -70,18 +83,20 @@ impl Node {
 }
 
 impl PeerClocks {
-    /// Whether this member is to be asked now.
-    fn begin_reading(&self, member: NodeId, monotonic: Duration) -> bool {
+    /// The recent reading of a member's clock. Without one, `ask` begins it.
+    fn reading(
+        &self,
+        member: NodeId,
+        monotonic: Duration,
+        ask: impl FnOnce() -> BoxFuture<'static, ()>,
+    ) -> Reading {
         let mut members = self.members();
         if members.len() >= MAX_MEMBERS {
             members.retain(|_, clock| clock.ahead.is_some());
         }
-        let asked_at = &mut members.entry(member).or_default().asked_at;
-        let is_due = asked_at.is_none_or(|at| monotonic.saturating_sub(at) >= READING_INTERVAL);
-        if is_due {
-            *asked_at = Some(monotonic);
-        }
-        is_due
+        let last = &mut members.entry(member).or_default().last;
+        last.take_if(|it| monotonic.saturating_sub(it.asked_at) >= READING_INTERVAL);
+        last.get_or_insert_with(|| Reading { asked_at: monotonic, done: ask().shared() }).clone()
     }
 
     fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerClock>> {

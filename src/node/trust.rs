@@ -64,6 +64,12 @@ pub(crate) enum TrustCall {
     AnyWithdrawn(Vec<ContentId>),
     /// See [`Node::withdraw_unheld`].
     WithdrawUnheld(ContentId),
+    /// See `Cassette::last_withdrawal`.
+    LastWithdrawal {
+        call: ContentId,
+        questions: Vec<ContentId>,
+        accept: Option<Accept>,
+    },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +89,8 @@ pub(crate) enum TrustResponse {
     Setting(Accept),
     Time(Option<AnswerTime>),
     Sponsor(Option<Sponsor>),
+    /// In microseconds since 1970.
+    LastWithdrawal(Option<u64>),
 }
 
 /// The digest of a record's answer, with [`Record::made_at`] by the node's clock.
@@ -153,6 +161,9 @@ impl Node {
                 TrustResponse::AnyRetracted(any.await?)
             }
             TrustCall::Replace(ids) => self.replace(ids).await.map(|()| TrustResponse::Signed)?,
+            TrustCall::LastWithdrawal { call, questions, accept } => TrustResponse::LastWithdrawal(
+                self.cassette().last_withdrawal(call, &questions, &or_default(accept)),
+            ),
             TrustCall::WithdrawUnheld(id) => {
                 self.withdraw_unheld(id).await.map(|()| TrustResponse::Signed)?
             }

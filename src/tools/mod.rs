@@ -66,6 +66,8 @@ pub(crate) use self::lookup::PLACEHOLDER_KEY;
 #[cfg(feature = "cli")]
 pub(crate) use self::miss::{Compared, compare};
 pub use self::miss::{Miss, Nearest, NoAnswer};
+#[cfg(feature = "cli")]
+pub(crate) use self::nested::accepts_nested;
 pub use self::notes::{Notes, Sources};
 pub use self::placement::Offered;
 use self::question::CallStack;

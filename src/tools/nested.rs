@@ -136,6 +136,28 @@ pub(super) struct UsedAnswers {
     pub(super) is_uncheckable: bool,
 }
 
+/// Whether a caller accepts all answers that a tool's result was made from, directly or not.
+#[cfg(feature = "cli")]
+pub(crate) async fn accepts_nested(
+    host: &crate::client::Host,
+    reply: &Reply,
+) -> Result<bool, crate::error::EvalError> {
+    let (mut pending, mut seen) = (vec![UsedAnswers::of(reply)], BTreeSet::new());
+    while let Some(used) = pending.pop() {
+        let Some(used) = used else { return Ok(false) };
+        for used in used.answers.into_iter().filter(|it| seen.insert((it.id, it.answer))) {
+            let terms = crate::request::Terms::default();
+            match host.answer_on_terms(used.id, host.accepted(), terms).await? {
+                Some(it) if it.reply.answer() == used.answer => {
+                    pending.push(UsedAnswers::of(&it.reply));
+                }
+                _ => return Ok(false),
+            }
+        }
+    }
+    Ok(true)
+}
+
 impl UsedAnswers {
     /// Those of a reply. `None` if they cannot be read.
     pub(super) fn of(reply: &Reply) -> Option<Self> {

@@ -41,6 +41,8 @@ pub(crate) use self::invitations::{MAX_INVITATIONS, Terms};
 pub(crate) use self::labels::{LabelGrant, MAX_LABELLED};
 #[cfg(feature = "node")]
 pub(crate) use self::notes::is_note;
+#[cfg(feature = "bucket")]
+pub(crate) use self::notes::is_note_of_drop;
 use self::notes::{Kind, LATE, Note, SHORT_LIVED, end_of};
 #[cfg(feature = "bucket")]
 pub(crate) use self::trust::REVOCATION_DELAY_MICROS;

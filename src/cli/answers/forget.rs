@@ -131,25 +131,28 @@ async fn retract(
     if matches!(what, Forget::Read(_)) {
         note_reach_of_path(node).await?;
     }
-    if let Some(id) = question.filter(|_| !was_found) {
-        check_nobody_holds(node, id).await?;
-        node.call_if_known(calls::withdraw_unheld(id)).await?;
+    let Some(id) = question.filter(|_| !was_found) else { return Ok(()) };
+    if let Err(EvalError::NotHeld { why: NotHeld::Retracted, .. }) = node.explain(id).await {
+        return check_nobody_is_away(node).await;
     }
+    check_nobody_holds(node, id).await?;
+    node.call_if_known(calls::withdraw_unheld(id)).await?;
     Ok(())
+}
+
+/// For an answer that was retracted before. That of a later run would have the same id.
+async fn check_nobody_is_away(node: &Host) -> Result<(), Failure> {
+    if !is_member_away(node).await {
+        return Ok(());
+    }
+    let message = "an answer with this id was retracted before, but a member that is away, or a \
+                   bucket, may have a later one";
+    Err(Failure::new(exit::NOT_HELD, message, "run this on a machine that has it"))
 }
 
 /// Fails if an answer that could not be fetched may still come back. A retraction names the digest
 /// of its answer, so none can be made in advance.
 async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
-    if let Err(EvalError::NotHeld { why: NotHeld::Retracted, .. }) = node.explain(id).await {
-        // A later run has the same id.
-        if is_member_away(node).await {
-            let message = "an answer with this id was retracted before, but a later one is not: \
-                           it may be on a member that is away, or in the bucket";
-            return Err(Failure::new(exit::NOT_HELD, message, "run this on a machine that has it"));
-        }
-        return Ok(());
-    }
     let holders = node.holders(id).await?.nodes;
     let who = if holders.is_empty() {
         if bucket::is_in_use(node).await {

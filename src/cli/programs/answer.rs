@@ -19,10 +19,13 @@ use crate::cli::node_args::NodeArgs;
 use crate::cli::stale_node::narrower_accept;
 use crate::cli::{DataDir, Failure, exit, note, print_bytes, printable, runtime};
 use crate::client::Host;
-use crate::error::EvalError;
+use crate::error::{EvalError, NotHeld};
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
+use crate::node::control::calls;
 use crate::reply::{Payload, Reply, Status};
+use crate::request::Accept;
+use crate::tools::accepts_nested;
 
 /// The options that control how an answer is printed.
 #[derive(Debug, clap::Args)]
@@ -73,11 +76,19 @@ pub(crate) fn get(args: &GetArgs) -> Result<u8, Failure> {
     Ok(if answer.reply.status.is_ok() { exit::OK } else { exit::PROGRAM_STATUS })
 }
 
-/// Refuses a command's answer that was made from a part which this caller would not use.
-#[cfg_attr(not(unix), expect(unused, reason = "only Unix has commands"))]
+/// Refuses an answer that was made from parts or nested calls which this caller would not use.
 pub(super) async fn checked(node: &Host, answer: Answer) -> Result<Answer, EvalError> {
     #[cfg(unix)]
     crate::commands::check_parts(node, &answer).await?;
+    let accept = match node.accepted() {
+        None => node.call_if_known(calls::accept_setting()).await?,
+        given => given,
+    };
+    // The node itself refuses what may rest on an expelled member's answer.
+    let is_narrow = accept.is_some_and(|it| it != Accept::Members);
+    if is_narrow && !accepts_nested(node, &answer.reply).await? {
+        return Err(EvalError::NotHeld { id: answer.id, why: NotHeld::Untrusted });
+    }
     Ok(answer)
 }
 

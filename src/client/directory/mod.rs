@@ -202,6 +202,13 @@ impl Directory {
                 }
                 TrustResponse::AnyRetracted(is_any)
             }
+            TrustCall::LastWithdrawal { questions, .. } => {
+                let mut last = None;
+                for id in questions {
+                    last = last.max(self.retracted_until(id)?);
+                }
+                TrustResponse::LastWithdrawal(last)
+            }
             TrustCall::AcceptedRecord(id, _) => {
                 TrustResponse::Record(self.record_of(id).map(Box::new))
             }

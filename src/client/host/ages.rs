@@ -52,7 +52,9 @@ impl Host {
             };
             if let Some(found) = found {
                 let age = Record::age_since(found.made_at, self.now());
-                return Ok(found.answer == answer && age.is_some_and(|age| age <= max_age));
+                return Ok(found.answer == answer
+                    && age.is_some_and(|age| age <= max_age)
+                    && Some(found.made_at) > self.settings.expired_until);
             }
             self.wait_for_record().await?;
         }
@@ -80,6 +82,27 @@ impl Host {
         let Some(max_age) = self.settings.max_age else { return Ok(true) };
         let age = Record::age_since(self.made_at(record).await?, self.now());
         Ok(age.is_some_and(|age| age <= max_age))
+    }
+
+    /// Whether a time is beyond [`Self::max_age`]. It is by the clock of the producer of `id`.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) async fn has_expired(&self, time: u64, id: ContentId) -> Result<bool, EvalError> {
+        let Some(max_age) = self.settings.max_age else { return Ok(false) };
+        let mut ahead = 0;
+        if let Some(record) = self.record_of(id).await? {
+            ahead = record.made_at() - self.made_at(&record).await?;
+        }
+        let time = time.saturating_sub(ahead);
+        Ok(time < Terms::earliest(self.now(), Some(max_age))
+            || Some(time) <= self.settings.expired_until)
+    }
+
+    /// The same node, for which the answers up to this time are beyond any [`Self::max_age`].
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) fn expired_until(&self, time: Option<u64>) -> Self {
+        let mut host = self.clone();
+        host.settings.expired_until = host.settings.expired_until.max(time);
+        host
     }
 
     /// [`Record::made_at`], less what the node knows the producer's clock to be ahead.
@@ -163,6 +186,14 @@ impl Host {
             found => found.map_err(EvalError::from),
         };
         found_or_none(found)
+    }
+
+    /// Whether an answer that may have just been fetched passes [`Self::accept`].
+    pub(super) async fn is_of_accepted_record(&self, answer: &Answer) -> Result<bool, EvalError> {
+        let (me, accept) = (self.id().await?, self.accepted().unwrap_or_default());
+        let record = self.record_or_successor(answer).await?;
+        Ok(record
+            .is_some_and(|it| it.answer() == answer.reply.answer() && it.is_accepted(me, &accept)))
     }
 
     /// As [`Self::answer_on_terms`], from a node that knows no terms.

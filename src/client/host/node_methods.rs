@@ -103,6 +103,12 @@ impl Host {
             if let Some(answer) = self.call_if_known(get).await? {
                 return Ok(answer);
             }
+            // An older node knows no terms.
+            let answer = self.inner.node.repeat(async |node| node.get(id).await).await?;
+            if Box::pin(self.is_of_accepted_record(&answer)).await? {
+                return Ok(answer);
+            }
+            return Err(EvalError::NotHeld { id, why: crate::error::NotHeld::Untrusted });
         }
         Ok(self.inner.node.repeat(async |node| node.get(id).await).await?)
     }

@@ -287,7 +287,7 @@ impl<'a> Cache<'a> {
             let found = self.answer_in(state).await?;
             if let Some((entry, crate::eval::Answer { reply, origin, .. })) = found {
                 let (start, parts) = Manifest::start_and_parts_of(&reply);
-                if !self.holds(reply.status.is_ok(), &start, &parts).await? {
+                if !self.holds(entry.id, reply.status.is_ok(), &start, &parts).await? {
                     continue;
                 }
                 if self.question.part.is_some() {
@@ -394,6 +394,9 @@ impl<'a> Cache<'a> {
         };
         self.added = of_verdict.into_iter().chain([(state, list)]).collect();
         let own: Vec<_> = self.added.iter().map(|(state, _)| *state).collect();
+        if unfit == Some(Unrecordable::FlakyPart) {
+            Box::pin(self.note_flaky_parts(own[0], &reply)).await?;
+        }
         let admitted = self.admit(&own, doubt.is_some(), &reply, &inputs).await;
         if is_part {
             self.part = Some(self.as_part(state, &reply)?);

@@ -214,7 +214,9 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
             let reply = entry.get_fresh().await?;
             let Some(verdict) = reply.as_ref().and_then(decode::<Verdict>) else { continue };
             if verdict.is_retracted(host).await?
-                || !cache.holds(verdict.status == 0, &verdict.start, &verdict.parts).await?
+                || !cache
+                    .holds(entry.id, verdict.status == 0, &verdict.start, &verdict.parts)
+                    .await?
             {
                 continue;
             }

@@ -5,7 +5,6 @@ pub(super) mod download;
 pub(crate) mod explain;
 pub(super) mod failures;
 pub(super) mod flaky;
-pub(super) mod flaky_parts;
 pub(crate) mod nested;
 pub(super) mod test_files;
 pub(super) mod turn;

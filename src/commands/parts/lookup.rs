@@ -101,13 +101,17 @@ impl Lookup {
             }
         }
         in_time(cache.find_all_states()).await?;
-        let must_run_parts = in_time(cache.must_run_parts()).await?;
+        let withdrawn_at = if self.question.is_implicit() {
+            None
+        } else {
+            in_time(cache.last_withdrawal()).await?
+        };
         let rejection = self.rejected.first().map(|(_, why)| why.clone());
         Ok(Found::Miss(Box::new(Miss {
             declined: cache.declined.clone().or(rejection),
             downloads: std::mem::take(&mut cache.downloads),
             is_flaky: cache.is_flaky(),
-            before: cache.suspend(must_run_parts),
+            before: cache.suspend(withdrawn_at),
         })))
     }
 }

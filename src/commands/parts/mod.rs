@@ -52,6 +52,7 @@ use super::watcher::interference::Writes;
 use super::workspace::history::{CheapParts, History};
 use super::workspace::origins::Origins;
 use super::{now, with_probability};
+use crate::client::Host;
 use crate::id::Digest;
 use crate::memo::refuted::UsedPart;
 use crate::observe::{Access, EventSink, Hold, Untracked};
@@ -255,7 +256,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         let must_run = must_run
             || is_repeated
             || may_stamp
-            || self.is_within_withdrawn()
+            || self.outer_lookups().any(|it| it.was_refuted)
             || self.store.cache.is_fresh
             || self.whole.always_runs()
             || with_probability(self.store.cache.verified_percent);
@@ -263,7 +264,7 @@ impl<'a, 'w> Parts<'a, 'w> {
     }
 
     fn look_up(&mut self, lookup: Lookup, hold: Hold) -> Order {
-        let pending = lookup.spawn(self.store.cache.host.clone(), self.changes, Box::new(hold));
+        let pending = lookup.spawn(self.host_for_lookup(), self.changes, Box::new(hold));
         self.lookups.insert(self.current, pending);
         Order::Wait
     }
@@ -349,10 +350,18 @@ impl<'a, 'w> Parts<'a, 'w> {
         Ok(order)
     }
 
-    /// Whether the current process belongs to a part that was refuted or retracted.
-    fn is_within_withdrawn(&self) -> bool {
+    /// What was found for the parts that the current process belongs to.
+    fn outer_lookups(&self) -> impl Iterator<Item = &Before> {
         let outer = self.processes[self.current].parts.iter();
-        outer.filter_map(|(part, _)| self.running.get(part)).any(|it| it.before.must_run_parts)
+        outer.filter_map(|(part, _)| Some(&self.running.get(part)?.before))
+    }
+
+    /// The host for the lookup of a part of the current process.
+    fn host_for_lookup(&self) -> Host {
+        self.store
+            .cache
+            .host
+            .expired_until(self.outer_lookups().filter_map(|it| it.withdrawn_at).max())
     }
 
     /// Begins to follow the run of the current process's part.

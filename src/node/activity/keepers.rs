@@ -16,9 +16,19 @@ pub(crate) struct HandOver {
     pub(crate) is_short_lived: bool,
     /// Empty for a reader, whose answers nobody takes.
     pub(crate) keepers: Vec<KeeperStatus>,
-    /// Whether retractions, refutations or failures are on their way to the first member.
     #[serde(default)]
-    pub(crate) has_unheard: bool,
+    pub(crate) statements: Spread,
+}
+
+/// How far the node's retractions, refutations and failures have got.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Spread {
+    /// Some member has all.
+    #[default]
+    Heard,
+    UnderWay,
+    /// No member responds.
+    Stuck,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,8 +77,14 @@ impl Node {
             };
             let is_short_lived = fabric.members().member_until(me).is_some();
             let keepers = fabric.keepers().map(status).collect();
-            let has_unheard = fabric.has_unheard_retractions(clock.now());
-            HandOver { length, is_short_lived, keepers, has_unheard }
+            let statements = if !fabric.has_unheard_retractions() {
+                Spread::Heard
+            } else if fabric.can_spread_retractions(clock.now()) {
+                Spread::UnderWay
+            } else {
+                Spread::Stuck
+            };
+            HandOver { length, is_short_lived, keepers, statements }
         })
         .await
     }

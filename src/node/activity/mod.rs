@@ -33,7 +33,7 @@ use self::history::History;
 #[cfg(feature = "cli")]
 pub(crate) use self::history::{ModelTally, Tally};
 #[cfg(feature = "cli")]
-pub(crate) use self::keepers::{HandOver, KeeperState, KeeperStatus};
+pub(crate) use self::keepers::{HandOver, KeeperState, KeeperStatus, Spread};
 #[cfg(feature = "build-cache")]
 pub(crate) use self::lookup::Source;
 pub(crate) use self::lookup::{Credit, Kind, Lookup, Outcome, Reason};

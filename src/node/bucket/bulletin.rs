@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Digest, NodeId};
 use crate::identity::{Signature, Signer, Verifier};
-use crate::membership::{Grant, LabelGrant, Members, REVOCATION_DELAY_MICROS, is_note};
+use crate::membership::{
+    Grant, LabelGrant, Members, REVOCATION_DELAY_MICROS, is_note, is_note_of_drop,
+};
 use crate::message::Retraction;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +144,10 @@ impl Bulletins {
         all.labels.retain(|it| !known.contains(&fingerprint(it)));
         all.retractions.retain(|it| !known.contains(&it.fingerprint()));
         // Readers have used the expelled member's answers until now, however long ago it went.
-        let has_expulsion = all.grants.iter().any(|it| it.role.is_none() && !is_note(it.node));
+        let has_expulsion = all
+            .grants
+            .iter()
+            .any(|it| (it.role.is_none() && !is_note(it.node)) || is_note_of_drop(it));
         let latest = now.saturating_add(REVOCATION_DELAY_MICROS);
         all.lost_at = if has_expulsion { latest } else { self.lost_at().min(latest) };
         all

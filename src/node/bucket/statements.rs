@@ -288,6 +288,7 @@ impl Bucket {
         let era = random().map_err(|it| crate::error::EvalError::Failed(it.to_string()))?;
         let all = self.all_statements(&members);
         let lost_at = self.node.cassette().trust().map_or(0, |trust| trust.lost_at);
+        let lost_at = lost_at.max(members.label_lost_at);
         let first = Bulletin { era: u64::from_le_bytes(era), lost_at, ..all };
         let name = self.write(members.founder(), &first, 0).await?;
         Ok(Bulletins([(name, Arc::new(first))].into()))

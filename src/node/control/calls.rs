@@ -269,6 +269,15 @@ pub(crate) fn any_withdrawn(ids: Vec<ContentId>) -> Typed<bool> {
     trust!(TrustCall::AnyWithdrawn(ids), TrustResponse::AnyRetracted(any) => any)
 }
 
+pub(crate) fn last_withdrawal(
+    call: ContentId,
+    questions: Vec<ContentId>,
+    accept: Option<Accept>,
+) -> Typed<Option<u64>> {
+    let call = TrustCall::LastWithdrawal { call, questions, accept };
+    trust!(call, TrustResponse::LastWithdrawal(time) => time)
+}
+
 pub(crate) fn withdraw_unheld(id: ContentId) -> Typed<()> {
     trust!(TrustCall::WithdrawUnheld(id), TrustResponse::Signed => ())
 }

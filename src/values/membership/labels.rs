@@ -284,6 +284,22 @@ mod tests {
     }
 
     #[test]
+    fn a_label_that_lapses_while_it_is_renewed_outdates_nothing() {
+        let Fleet { founder, member, runner, mut members, label } = fleet(true);
+        let me = founder.node();
+        members.merge_labels(me, [label]);
+        let mut trust =
+            crate::membership::Trust { me, members: members.clone().into(), lost_at: 0 };
+        let grant = members.sign(&member, runner, Some(Role::Member));
+        let renewed = members.sign_label(&member, &grant, label.label);
+        members.merge(me, [grant]);
+        assert_eq!(members.label(runner), None);
+        trust = trust.with_members(members.clone().into(), 1);
+        assert!(members.merge_labels(me, [renewed]));
+        assert_eq!(trust.with_members(members.into(), 1).members.label_lost_at, 0);
+    }
+
+    #[test]
     fn an_inviter_that_is_promoted_again_can_give_the_label_anew() {
         let Fleet { founder, member, runner, mut members, label } = fleet(true);
         let me = founder.node();

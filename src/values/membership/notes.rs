@@ -99,6 +99,12 @@ pub(crate) fn is_note(id: NodeId) -> bool {
     id.as_bytes().starts_with(&MAGIC)
 }
 
+/// Whether a grant says that a node has lost its membership or its label with its inviter.
+#[cfg(feature = "bucket")]
+pub(crate) fn is_note_of_drop(grant: &Grant) -> bool {
+    Note::of(grant).is_some_and(|note| note.kind == Kind::Dropped)
+}
+
 pub(super) fn prefix(bytes: &[u8]) -> Prefix {
     *bytes.first_chunk().expect("an id or a hash")
 }

@@ -7,8 +7,8 @@
 //! answers that were begun before it.
 //!
 //! A node with a label trusts only records with that label, and puts it on those that it makes. So
-//! a labelled answer is made from labelled answers alone. The loss of a label, other than by the
-//! end of a short-lived membership, invalidates the derived answers that have one.
+//! a labelled answer is made from labelled answers alone, and only the loss of a label, by an
+//! expulsion, a demotion or another label, invalidates the derived answers that have one.
 
 use std::sync::Arc;
 
@@ -50,11 +50,14 @@ impl Trust {
                 && !has_expired(node, invited_by)
         };
         let any_expelled = self.members.admissions().any(was_expelled);
-        // Its inviter may have been demoted, or it may have joined with another label.
         let has_lost_label = |(node, admission): (NodeId, Admission)| {
-            let Some(tenure) = self.members.tenure(node) else { return false };
-            let is_changed = members.is_member(node) && members.tenure(node) != Some(tenure);
-            was_expelled((node, admission)) || (node != self.me && is_changed)
+            let Some(grant) = self.members.labels.get(&node) else { return false };
+            // A label also lapses for a moment whenever a short-lived membership is renewed.
+            let is_demoted =
+                self.members.is_administrator(grant.by) && !members.is_administrator(grant.by);
+            let is_replaced =
+                members.tenure(node).is_some_and(|new| self.members.tenure(node) != Some(new));
+            node != self.me && (was_expelled((node, admission)) || is_demoted || is_replaced)
         };
         let any_label_lost = self.members.admissions().any(has_lost_label);
         let advance = |time: u64, is_due: bool| {

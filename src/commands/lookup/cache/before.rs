@@ -23,8 +23,9 @@ pub(crate) struct Before {
     looked_up_at: SystemTime,
     start: Start,
     bucket: super::BucketIndex,
-    /// See [`Cache::must_run_parts`].
-    pub(crate) must_run_parts: bool,
+    pub(crate) was_refuted: bool,
+    /// See [`Cache::last_withdrawal`].
+    pub(crate) withdrawn_at: Option<u64>,
 }
 
 impl Before {
@@ -87,9 +88,19 @@ impl<'a> Cache<'a> {
         UsedPart { has_passed: true, list, start: self.start, ..UsedPart::default() }
     }
 
-    pub(crate) fn suspend(self, must_run_parts: bool) -> Before {
+    pub(crate) fn suspend(self, withdrawn_at: Option<u64>) -> Before {
+        let was_refuted = self.was_refuted();
         let Self { states, fingerprints, outputs, looked_up_at, start, bucket, .. } = self;
-        Before { states, fingerprints, outputs, looked_up_at, start, bucket, must_run_parts }
+        Before {
+            states,
+            fingerprints,
+            outputs,
+            looked_up_at,
+            start,
+            bucket,
+            was_refuted,
+            withdrawn_at,
+        }
     }
 
     pub(crate) fn resume(&mut self, before: Before) {

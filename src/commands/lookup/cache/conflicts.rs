@@ -24,7 +24,6 @@ use crate::node::refutations::Findings;
 use crate::node::trust::PartAnswer;
 use crate::record::{Evaluated, Record, Trace};
 use crate::reply::{Reply, Status};
-use crate::request::Terms;
 
 /// The kind of the marker that has the output of a command's first failure in a state, for the next
 /// run to compare with. Like a refutation, it stands in the way for a limited time.
@@ -142,14 +141,15 @@ impl Cache<'_> {
         Ok(UsedPart { failed_topic: Some(topic), start, earlier, ..UsedPart::default() })
     }
 
-    /// Whether an answer or verdict of the latest state holds. The arguments are of its run.
+    /// Whether the answer or verdict `id` of the latest state holds. The rest is of its run.
     pub(crate) async fn holds(
         &mut self,
+        id: ContentId,
         has_passed: bool,
         start: &Start,
         parts: &[UsedPart],
     ) -> Result<bool, EvalError> {
-        match Box::pin(self.objection(has_passed, start, parts)).await? {
+        match Box::pin(self.objection(id, has_passed, start, parts)).await? {
             // Beside a pass, a failure is not replayed either. A run refutes one of the two.
             None => return Ok(has_passed || self.declined != Some(Unreplayable::Failed)),
             // A verdict for other variables explains nothing.
@@ -164,6 +164,7 @@ impl Cache<'_> {
 
     async fn objection(
         &self,
+        id: ContentId,
         has_passed: bool,
         start: &Start,
         parts: &[UsedPart],
@@ -222,11 +223,13 @@ impl Cache<'_> {
         if self.host.has_retracted(parts).await? {
             return Ok(Some(Unreplayable::RetractedPart));
         }
-        let earliest = Terms::earliest(self.host.now(), self.host.age_limit());
-        for part in parts.iter().filter(|it| !it.is_compiler) {
-            if part.made_at.is_some_and(|at| at < earliest) {
-                return Ok(Some(Unreplayable::OldPart));
-            }
+        let tests = || parts.iter().filter(|it| !it.is_compiler);
+        if let Some(oldest) = tests().filter_map(|part| part.made_at).min()
+            && self.host.has_expired(oldest, id).await?
+        {
+            return Ok(Some(Unreplayable::OldPart));
+        }
+        for part in tests() {
             if comparison.objects_to_part(part).await? {
                 return Ok(Some(Unreplayable::FailedPart));
             }

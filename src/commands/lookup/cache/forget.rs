@@ -16,7 +16,7 @@ use crate::commands::record::answer::Manifest;
 use crate::commands::workspace::git;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
-use crate::memo::entry;
+use crate::memo::entry::{self, Entry};
 use crate::memo::refuted::UsedPart;
 use crate::memo::state::BaseDirs;
 use crate::node::control::calls;
@@ -24,7 +24,11 @@ use crate::node::forget::CallResults;
 use crate::node::trust::PartAnswer;
 use crate::node::{Forget, Selection};
 use crate::record::Trace;
+use crate::reply::Reply;
 use crate::request::{Accept, Terms};
+
+/// The kind of the note of [`Cache::note_flaky_parts`].
+const FLAKY_PARTS_KIND: &str = "command-flaky-parts";
 
 impl Cache<'_> {
     /// See [`crate::commands::forget`].
@@ -67,21 +71,43 @@ impl Cache<'_> {
 
     /// Whether an answer or verdict for the lookup's states was retracted, and has no successor.
     pub(crate) async fn was_withdrawn(&self) -> Result<bool, EvalError> {
+        let call = calls::any_withdrawn(self.ids_of_states()?);
+        Ok(self.host.call_if_known(call).await?.unwrap_or(false))
+    }
+
+    /// When the command was last forgotten with any inputs, or replaced with these.
+    ///
+    /// An older part might make the withdrawn answer again. It may be tied to this checkout, so
+    /// that whoever has withdrawn the answer could not find it.
+    pub(crate) async fn last_withdrawal(&self) -> Result<Option<u64>, EvalError> {
+        let call = ContentId::from_bytes(*self.key(Scope::Shared).as_bytes());
+        let last = calls::last_withdrawal(call, self.ids_of_states()?, self.host.accepted());
+        Ok(self.host.call_if_known(last).await?.flatten())
+    }
+
+    fn ids_of_states(&self) -> Result<Vec<ContentId>, EvalError> {
         let mut ids = Vec::new();
         for state in &self.states {
             let [verdict, _] = self.verdicts(*state)?;
             ids.extend([self.entry(ANSWER_KIND, *state)?.id, verdict.id]);
         }
-        if ids.is_empty() {
-            return Ok(false);
-        }
-        Ok(self.host.call_if_known(calls::any_withdrawn(ids)).await?.unwrap_or(false))
+        Ok(ids)
     }
 
-    /// Whether a replayed part might bring back an answer that was refuted or withdrawn. Its parts
-    /// may be tied to this checkout, so that whoever has withdrawn it could not find them.
-    pub(crate) async fn must_run_parts(&self) -> Result<bool, EvalError> {
-        Ok(self.was_refuted() || (!self.question.is_compiler() && self.was_withdrawn().await?))
+    /// Notes the parts of a run in which one was flaky. It has no answer that would name them.
+    pub(super) async fn note_flaky_parts(
+        &self,
+        state: State,
+        reply: &Reply,
+    ) -> Result<(), EvalError> {
+        let mut parts = Manifest::parts_of(reply);
+        // Only their refutations are to be cleared.
+        parts.iter_mut().for_each(|part| part.answer = None);
+        self.flaky_parts(state)?.put_as_latest(entry::encode(&parts)).await
+    }
+
+    fn flaky_parts(&self, state: State) -> Result<Entry<'_>, EvalError> {
+        self.host.entry(FLAKY_PARTS_KIND, state.digest)
     }
 
     /// The [`Trace::inputs_digest`]s of the records here that have the present [`Sources`], but may
@@ -186,6 +212,8 @@ impl Cache<'_> {
         let mut answers = BTreeSet::new();
         for state in &self.states {
             answers.insert(self.entry(ANSWER_KIND, *state)?.id);
+            let note = self.flaky_parts(*state)?.get().await?;
+            parts.extend(note.as_ref().and_then(entry::decode::<Vec<_>>).into_iter().flatten());
             for entry in self.verdicts(*state)? {
                 let verdict = entry.get().await?.as_ref().and_then(entry::decode::<Verdict>);
                 if let Some(verdict) = verdict {
@@ -211,8 +239,8 @@ impl Cache<'_> {
     }
 }
 
-/// Retracts the parts of the answer with this id, if it is a command's. Otherwise the next run
-/// would make the same answer from them. Returns the ids of their answers.
+/// If the answer with this id is a command's, retracts its parts, from which the next run would make
+/// it again. Returns the ids of their answers.
 pub(crate) async fn forget_parts(host: &Host, id: ContentId) -> Result<Vec<ContentId>, EvalError> {
     let record = host.fetch_record(id).await?;
     let Some(record) = record.filter(|it| it.kind.as_str() == ANSWER_KIND) else {
@@ -221,7 +249,7 @@ pub(crate) async fn forget_parts(host: &Host, id: ContentId) -> Result<Vec<Conte
     let answer = host.answer_on_terms(id, host.accepted(), Terms::default()).await?;
     let parts = answer.map(|it| Manifest::parts_of(&it.reply)).unwrap_or_default();
     let mut retracted = Vec::new();
-    for part in parts.into_iter().filter_map(|part| part.answer) {
+    for part in parts.iter().filter_map(|part| part.answer) {
         host.fetch_record(part.id).await?;
         retracted.extend(host.forget(Forget::Answer(part.id)).await?);
         // Its holder may be away. But the key of a local one must not be signed.
@@ -229,6 +257,14 @@ pub(crate) async fn forget_parts(host: &Host, id: ContentId) -> Result<Vec<Conte
             let cutoff = CallResults::forgotten(part.call, [part.inputs].into());
             host.call_if_known(calls::forget_results(cutoff)).await?;
         }
+    }
+    // For `Cache::last_withdrawal`. Without inputs, it covers only the runs that are under way.
+    if let Some(whole) = PartAnswer::of(&record)
+        && !record.stays_local()
+        && !parts.is_empty()
+    {
+        let cutoff = CallResults::forgotten(whole.call, BTreeSet::new());
+        host.call_if_known(calls::forget_results(cutoff)).await?;
     }
     Ok(retracted)
 }

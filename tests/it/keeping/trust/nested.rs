@@ -178,3 +178,13 @@ fn an_administrator_clears_the_flaky_part_of_a_command_that_has_run_elsewhere() 
     });
     assert!(desk.run(&line).is_cached());
 }
+
+#[test]
+fn a_forgotten_command_that_is_never_cached_replays_the_parts_that_have_run_since() {
+    let machine = Machine::new("");
+    let line = ["sh", "-c", &format!("{}; echo > .git/changed", nested(""))];
+    assert!(!machine.behaves("echo old").run(&line).is_cached());
+    machine.attempt(&["run", "--forget"], &line);
+    assert_eq!(machine.behaves("echo new").run(&line).out, "new\n");
+    assert_eq!(machine.behaves("echo newer").run(&line).out, "new\n");
+}

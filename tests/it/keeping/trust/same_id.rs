@@ -62,3 +62,25 @@ fn forget_ends_the_verdict_of_an_answer_that_was_evicted() {
     machine.ok(&["forget", &id]);
     assert!(!machine.is_green(&[]));
 }
+
+#[test]
+fn forget_ends_the_verdict_of_an_earlier_producer_too() {
+    let [founder, desk] = office(["", ""]);
+    assert!(desk.behaves("true").test(&[]).is_cached());
+    assert!(founder.behaves("true").test(&["--verify", "100"]).is_cached());
+    founder.ok(&["forget", &founder.id_of(&TEST)]);
+    wait_for("the retraction", || !desk.is_green(&[]));
+}
+
+#[test]
+fn a_member_does_not_take_the_answer_of_another_from_the_fleet_by_forgetting_twice() {
+    let [founder, desk] = office(["", ""]);
+    assert!(founder.behaves("echo old").test(&[]).is_cached());
+    desk.behaves("echo new").wait_for_hit(&TEST, "old\n");
+    let id = desk.id_of(&TEST);
+    desk.ok(&["forget", &id]);
+    desk.ok(&["forget", &id]);
+    // This waits until the founder has all that it has signed.
+    desk.stop();
+    assert!(founder.test(&[]).is_hit());
+}
