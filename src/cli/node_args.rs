@@ -5,7 +5,7 @@
 //! Platforms that do not support background nodes behave as with `--no-daemon`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -38,7 +38,7 @@ impl NodeArgs {
     /// with `evalmesh stop` or an upgrade, the work goes on with a node that is found in the same
     /// way.
     pub(super) async fn connect(&self) -> Result<Host, Failure> {
-        let directory = self.data.resolve()?;
+        let directory = self.directory_for_use()?;
         let client = connect(&directory, self.may_start_daemon()).await?;
         Ok(self.with_failover(&directory, client))
     }
@@ -50,7 +50,7 @@ impl NodeArgs {
         if self.may_start_daemon() {
             return self.connect().await;
         }
-        let directory = self.data.resolve()?;
+        let directory = self.directory_for_use()?;
         match Client::connect(&directory).await {
             Err(ClientError::NotRunning(_)) => {
                 let builder = Node::builder().configured(Config::load(&directory)?);
@@ -68,7 +68,7 @@ impl NodeArgs {
     /// As [`Node::open`], which tools need, but a node in the background is preferred to one in
     /// this process. The caller must close the result.
     pub(super) async fn open_for_tools(&self) -> Result<Host, Failure> {
-        let directory = self.data.resolve()?;
+        let directory = self.directory_for_use()?;
         if !self.may_start_daemon() {
             return Ok(Node::open(directory).await?);
         }
@@ -81,6 +81,13 @@ impl NodeArgs {
     #[cfg(unix)]
     pub(super) fn promise_to_restart(&self, directory: &Path) -> Option<std::fs::File> {
         self.may_start_daemon().then(|| background::promise_to_restart(directory)).flatten()
+    }
+
+    /// Its answers are no declared input of a command around this process.
+    fn directory_for_use(&self) -> Result<PathBuf, Failure> {
+        #[cfg(unix)]
+        crate::commands::nested::mark_use_of_node();
+        self.data.resolve()
     }
 
     fn with_failover(&self, directory: &Path, client: Client) -> Host {

@@ -83,9 +83,9 @@ pub(super) fn execute(
             (Some(code), None) => Ok(code),
         };
         let observed = match declared {
-            Some(_) if tripwire.is_some_and(|it| !it.is_intact()) => {
-                Err(Unrecordable::AlwaysRuns("declared inputs and a nested run".to_owned()))
-            }
+            Some(_) if tripwire.is_some_and(|it| !it.is_intact()) => Err(Unrecordable::AlwaysRuns(
+                "declared inputs and a nested run of evalmesh".to_owned(),
+            )),
             Some(inputs) => inputs.and_then(|inputs| declared::verify(question, inputs)),
             None if !ended.is_observed => {
                 Err(observe::obstacle().map_or(Unrecordable::NotObserved, Unrecordable::Obstacle))

@@ -484,6 +484,8 @@ fn where_nothing_can_be_observed_declared_inputs_count() {
     assert_eq!(project.step("observed", &["sh", "check"], Runs), "ab3");
     project.write("check", &format!("{evalmesh} run --local echo private"));
     step("its terms cannot be seen", "not cached: with declared inputs and a nested run");
+    project.write("check", &format!("{evalmesh} api"));
+    step("nor can whose answers its tools get", "with declared inputs and a nested run");
     project.write("evalmesh.toml", "checks = ['sh check']");
     step("nothing is declared", "it cannot be observed here");
 }

@@ -289,6 +289,24 @@ def test_nested_calls_are_recorded_although_the_node_died(mortal, is_edited):
     assert paid().endswith("d")
 
 
+def test_get_refuses_a_result_whose_nested_answer_is_not_accepted(fleet, monkeypatch):
+    @tool(observed=True, version=1)
+    def origin():
+        return os.environ["EVALMESH_DATA"]
+
+    @tool(observed=True, version=1, key=None)
+    def relay():
+        return origin()
+
+    monkeypatch.setenv("EVALMESH_DATA", fleet[0])
+    origin()
+    monkeypatch.setenv("EVALMESH_DATA", fleet[1])
+    answer = relay.answer()
+    assert answer.value == fleet[0] and fleet[0] in evalmesh_command("get", answer.id)
+    refused = subprocess.run([PROGRAM, "get", "--accept", "own", answer.id], check=False)
+    assert refused.returncode == 13
+
+
 def test_a_caller_without_a_claim_passes_its_accept_on(fleet, monkeypatch):
     @tool(observed=True, version=1)
     def producer():

@@ -15,7 +15,7 @@ use crate::message::Topic;
 pub(crate) const LOCAL_MARKER: &str = "/.evalmesh-local-run";
 const FAILURES_PREFIX: &str = "/.evalmesh-run-";
 /// A command that is not observed gets this variable. It names a directory that any nested run
-/// removes, since its markers would go unseen.
+/// removes, since its markers would go unseen. So does any other use of a node.
 const TRIPWIRE_VAR: &str = "EVALMESH_TRIPWIRE";
 
 /// Tells the commands around this process that it has `--local`.
@@ -25,12 +25,18 @@ pub(crate) fn mark_local() {
 
 /// Tells them that it runs a command which is no part.
 pub(crate) fn mark_plain(question: Option<&Question>) {
-    if let Some(dir) = std::env::var_os(TRIPWIRE_VAR) {
-        let _ = std::fs::remove_dir(dir);
-    }
+    mark_use_of_node();
     let Some(question) = question else { return };
     crate::observe::resign_as_stand_in();
     let _ = File::open(marker(question.key_of_failures()));
+}
+
+/// Tells a command that is not observed that it may get answers of other nodes. An observer sees
+/// the node's socket.
+pub(crate) fn mark_use_of_node() {
+    if let Some(dir) = std::env::var_os(TRIPWIRE_VAR) {
+        let _ = std::fs::remove_dir(dir);
+    }
 }
 
 /// The marker of a run whose inputs cannot be compared with those of its failures: it is no part,

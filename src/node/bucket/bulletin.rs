@@ -193,6 +193,24 @@ mod tests {
     use crate::membership::Role;
 
     #[test]
+    fn a_demotion_that_ends_a_label_outdates_the_derived_answers() {
+        let [founder, inviter, runner] = [0, 1, 2].map(|seed| Identity::from_seed([seed; 32]));
+        let (me, mut members) = (founder.node(), Members::new(founder.node()));
+        members.merge(me, [members.sign(&founder, inviter.node(), Some(Role::Member))]);
+        members.merge(me, members.promote(&founder, inviter.node()));
+        let grant = members.sign(&inviter, runner.node(), Some(Role::Member));
+        members.merge(me, [grant]);
+        members.merge_labels(me, [members.sign_label(&inviter, &grant, "ci".parse().unwrap())]);
+        let lost_at = |members: &Members| {
+            let all = Bulletin::of_all(me, members, Vec::new());
+            Bulletins(BTreeMap::new()).news(all, members, 5).lost_at
+        };
+        assert_eq!(lost_at(&members), 0);
+        members.merge(me, members.demote(&founder, inviter.node()));
+        assert_eq!(lost_at(&members), 5 + REVOCATION_DELAY_MICROS);
+    }
+
+    #[test]
     fn only_an_administrator_passes_on_and_replaces_what_a_former_member_has_said() {
         let [founder, member, former] = [0, 1, 2].map(|seed| Identity::from_seed([seed; 32]));
         let mut members = Members::new(founder.node());

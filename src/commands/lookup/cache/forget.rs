@@ -102,7 +102,9 @@ impl Cache<'_> {
     ) -> Result<(), EvalError> {
         let mut parts = Manifest::parts_of(reply);
         // Only their refutations are to be cleared.
-        parts.iter_mut().for_each(|part| part.answer = None);
+        for part in &mut parts {
+            part.answer = None;
+        }
         self.flaky_parts(state)?.put_as_latest(entry::encode(&parts)).await
     }
 

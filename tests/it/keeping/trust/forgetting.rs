@@ -373,3 +373,19 @@ fn an_administrator_forgets_an_answer_that_it_does_not_accept() {
     wait_for("the retraction", || founder.attempt(&["forget", &id], &[]).out.starts_with("1 "));
     wait_for("it to spread", || !desk.has(&id));
 }
+
+#[test]
+fn forget_reaches_a_checkout_with_a_default_acl() {
+    let [founder, desk] = office(["", ""]);
+    // Version 2, and all permissions for the owner, the group and others.
+    let entries = [1, 4, 0x20].map(|tag| [tag, 0, 7, 0, 0xff, 0xff, 0xff, 0xff]);
+    let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
+    let (name, flags) = ("system.posix_acl_default", rustix::fs::XattrFlags::empty());
+    desk.behaves("true");
+    if let Err(error) = rustix::fs::setxattr(desk.path("project"), name, &acl, flags) {
+        return crate::support::skip(format!("no ACL can be set: {error}"));
+    }
+    assert!(desk.test(&[]).is_cached() && founder.behaves("true").test(&[]).is_cached());
+    founder.test(&["--forget"]);
+    wait_for("the end", || !desk.is_green(&[]));
+}
