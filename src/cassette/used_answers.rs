@@ -4,6 +4,8 @@
 
 #![cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes are asked"))]
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::cutoffs::Group;
@@ -58,19 +60,25 @@ impl Cassette {
         covering.any(|it| it.of_anybody || self.counts_for(&set, it, self.own_label(), accept))
     }
 
-    /// The time of the latest retraction that counts for a caller: of an answer to one of these
-    /// questions, or of the results of `call` for any inputs.
-    pub(crate) fn last_withdrawal(
+    /// The date of each signer's latest retraction that counts for a caller: of an answer to one of
+    /// these questions, or of the results of `call` for any inputs.
+    pub(crate) fn last_withdrawals(
         &self,
         call: ContentId,
         questions: &[ContentId],
         accept: &Accept,
-    ) -> Option<u64> {
+    ) -> BTreeMap<NodeId, u64> {
         let set = self.inner.retractions.read();
         let named = questions.iter().flat_map(|id| set.of_question(*id));
         let all = named.chain(set.between(Group::all_of(call)));
-        all.filter(|it| it.of_anybody || self.counts_for(&set, it, self.own_label(), accept))
-            .map(|it| it.until)
-            .max()
+        let mut last = BTreeMap::new();
+        for retraction in all {
+            if retraction.of_anybody || self.counts_for(&set, retraction, self.own_label(), accept)
+            {
+                let date = last.entry(retraction.by).or_default();
+                *date = retraction.until.max(*date);
+            }
+        }
+        last
     }
 }

@@ -52,8 +52,8 @@ pub(super) async fn run(node: &Host, limit: Duration, tell: &dyn Fn(&str)) {
     );
     if heard != Ok(true) {
         tell(
-            "no member has this node's latest failures and retractions, so others may still use \
-             the answers that they end",
+            "no lasting member has this node's latest failures and retractions, so others may \
+             still use the answers that they end",
         );
     }
     for outcome in [to_keeper, to_bucket] {

@@ -19,6 +19,7 @@ use super::watcher::interference::{Mark, Writes};
 use super::workspace::history::History;
 use super::{FILE_CLOCK_LAG, crash_status, wall_clock as now};
 use crate::memo::refuted::Supplier;
+use crate::message::Subject;
 use crate::observe;
 
 /// A run that has ended.
@@ -32,6 +33,8 @@ pub(super) struct Execution {
     /// What it has read, if it has failed and that is known.
     pub(super) failed_on: Option<Inputs>,
     pub(super) parts: Tally,
+    /// All its parts, if one was flaky.
+    pub(super) flaky_parts: Vec<Subject>,
     /// The patterns of the variables that its tools read.
     pub(super) tool_variables: Vec<String>,
 }
@@ -71,6 +74,8 @@ pub(super) fn execute(
     let (end, cost, tool_variables) = (writes.mark(), watcher.cost(), watcher.tool_variables());
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
     let used_parts = std::mem::take(&mut parts.used);
+    let subjects = used_parts.iter().filter_map(|part| part.subject);
+    let flaky_parts = if parts.has_flaky { subjects.collect() } else { Vec::new() };
     let crash = crash_status(ended.status);
     let failed_on = (ended.is_observed && !ended.status.success()).then(|| watcher.inputs_seen());
     let classify = || {
@@ -125,6 +130,7 @@ pub(super) fn execute(
         answer,
         failed_on,
         parts,
+        flaky_parts,
         tool_variables,
     })
 }

@@ -227,10 +227,13 @@ async fn steps(
     if let Some(parts) = &mut parts {
         // A cached test within it might hide what was refuted.
         parts.is_fresh |= cache.was_refuted();
-        parts.host = parts.host.expired_until(cache.last_withdrawal().await?);
+        parts.withdrawn_at = cache.last_withdrawal().await?;
     }
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
     let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
+    if execution.answer.is_err() {
+        note_flaky_parts(cache, &execution).await;
+    }
     let Execution { status, timed_out, took, output_error, answer, parts, tool_variables, .. } =
         execution;
     let doubt = answer.as_ref().ok().and_then(|answer| answer.doubt.clone());
@@ -275,6 +278,14 @@ async fn steps(
         tool_variables,
     };
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
+}
+
+/// For a run that is not committed. Without the note, their way back is `evalmesh forget ID`.
+async fn note_flaky_parts(cache: &Cache<'_>, execution: &Execution) {
+    if !execution.flaky_parts.is_empty() {
+        let note = cache.note_flaky_parts(None, execution.flaky_parts.clone());
+        let _ = timeout(RECORD_TIMEOUT, Box::pin(note)).await;
+    }
 }
 
 /// Records the answer of a run, or holds its status against earlier answers.
@@ -338,21 +349,27 @@ async fn why_missed(cache: &Cache<'_>, inputs: &Inputs) -> (Reason, String) {
 pub(crate) async fn observe_build(
     data_dir: &Path,
     question: &Arc<Question>,
-    parts: Option<PartCache>,
+    mut parts: Option<PartCache>,
 ) -> Result<Outcome, RunError> {
     let history = Arc::new(History::open(data_dir, &question.dirs.workspace));
     if let Some(reason) = history.why_unobservable(question.key()) {
         return Err(RunError::Unobservable(reason));
     }
     let host = parts.as_ref().map(|parts| parts.host.clone());
+    let cache = host.as_ref().map(|host| Box::new(Cache::without_lookup(host, question)));
+    if let Some((parts, cache)) = parts.as_mut().zip(cache.as_ref()) {
+        // The first part finds out if the node has failed.
+        let withdrawn_at = timeout(RECORD_TIMEOUT, cache.last_withdrawal()).await;
+        parts.withdrawn_at = withdrawn_at.ok().and_then(Result::ok).flatten();
+    }
     let progress = Progress::default();
     let running = observe(question, &history, None, progress.clone(), parts);
-    let cache = host.as_ref().map(|host| Box::new(Cache::without_lookup(host, question)));
     let execution = match &host {
         Some(host) => progress.during(host, question, running).await?,
         None => running.await?,
     };
     if let Some(mut cache) = cache {
+        note_flaky_parts(&cache, &execution).await;
         progress::credit_parts(cache.host, question, execution.parts.saved_in_all()).await;
         let _ = timeout(RECORD_TIMEOUT, Box::pin(announce_end(&mut cache, &execution))).await;
     }

@@ -32,7 +32,7 @@ pub(super) struct Retractions {
     summary: RetractionSummary,
     /// Where the last of those ends that no peer has sent.
     own_end: u64,
-    /// Some member has acknowledged them up to here.
+    /// Some lasting member has acknowledged them up to here. Another may end before it tells any.
     heard: u64,
 }
 
@@ -127,15 +127,18 @@ impl Fabric {
         }
     }
 
-    /// Whether this node has signed retractions that no member has acknowledged.
+    /// Whether this node has signed retractions that no lasting member has acknowledged.
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes stop"))]
     pub(crate) fn has_unheard_retractions(&self) -> bool {
         self.retractions.heard < self.retractions.own_end
     }
 
-    /// Whether a member that takes signed retractions is connected, and responds.
+    /// Whether a lasting member that takes signed retractions is connected, and responds.
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only nodes stop"))]
     pub(crate) fn can_spread_retractions(&self, now: Time) -> bool {
-        self.peers.values().any(|peer| {
+        self.peers.iter().any(|(node, peer)| {
             peer.is_member()
+                && self.fleet.members.is_lasting_member(*node)
                 && peer.protocol >= EXTENDED_PROTOCOL
                 && peer.liveness(now) != Liveness::Dead
         })
@@ -194,7 +197,7 @@ impl Fabric {
             RetractionMessage::Have(_) => self.want_retractions(step, sender),
             RetractionMessage::Want(from) => {
                 exchange.acknowledged = from;
-                if is_member {
+                if is_member && self.fleet.members.is_lasting_member(sender) {
                     self.retractions.heard = from.max(self.retractions.heard);
                 }
                 if from < self.retractions.summary.end {

@@ -54,10 +54,20 @@ struct Ahead {
 impl Node {
     /// [`Record::made_at`] by this node's clock. A date that is still in the future stays so.
     pub(super) async fn date_by_own_clock(&self, record: &Record) -> u64 {
-        let (producer, date) = (record.producer, record.made_at());
+        if record.age(self.unix_micros()).is_none() {
+            return record.made_at();
+        }
+        self.by_own_clock(record.producer, record.made_at()).await
+    }
+
+    /// When a member has signed a statement. One from the future would cover what is made now.
+    pub(super) async fn time_of_statement(&self, signer: NodeId, date: u64) -> u64 {
+        if date > self.unix_micros() { self.by_own_clock(signer, date).await } else { date }
+    }
+
+    async fn by_own_clock(&self, producer: NodeId, date: u64) -> u64 {
         // A simulated fleet has one clock.
-        let is_own_clock = producer == self.id() || crate::simulated::current().is_some();
-        if is_own_clock || record.age(self.unix_micros()).is_none() {
+        if producer == self.id() || crate::simulated::current().is_some() {
             return date;
         }
         let now = self.inner.clock.now().0;

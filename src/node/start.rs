@@ -267,9 +267,7 @@ impl NodeBuilder {
         // When the fleet last lost a member, or 0 if it never did. Older answers that were derived
         // from other answers are not trusted, since they may rest on that member's.
         let lost_at = node.inner.fleet.read().as_ref().map_or(0, |fleet| fleet.lost_at);
-        let left_at = node.load_time(TimeFile::LeftAt).unwrap_or(0);
-        let lost_at = lost_at.max(left_at);
-        members.label_lost_at = members.label_lost_at.max(left_at);
+        members.left_at = node.load_time(TimeFile::LeftAt).unwrap_or(0);
         let members = Arc::new(members);
         node.cassette().set_accept(node.inner.accept.clone());
         node.cassette().set_trust(Trust { me, members: Arc::clone(&members), lost_at });

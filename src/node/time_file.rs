@@ -1,7 +1,5 @@
 //! Files in the data directory that hold one time, in microseconds since 1970.
 
-#![cfg_attr(not(feature = "net"), expect(dead_code, reason = "only members have such times"))]
-
 use std::io::Write;
 
 use super::Node;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::records::ledger_error;
@@ -64,7 +65,7 @@ pub(crate) enum TrustCall {
     AnyWithdrawn(Vec<ContentId>),
     /// See [`Node::withdraw_unheld`].
     WithdrawUnheld(ContentId),
-    /// See `Cassette::last_withdrawal`.
+    /// The latest of `Cassette::last_withdrawals`.
     LastWithdrawal {
         call: ContentId,
         questions: Vec<ContentId>,
@@ -161,9 +162,11 @@ impl Node {
                 TrustResponse::AnyRetracted(any.await?)
             }
             TrustCall::Replace(ids) => self.replace(ids).await.map(|()| TrustResponse::Signed)?,
-            TrustCall::LastWithdrawal { call, questions, accept } => TrustResponse::LastWithdrawal(
-                self.cassette().last_withdrawal(call, &questions, &or_default(accept)),
-            ),
+            TrustCall::LastWithdrawal { call, questions, accept } => {
+                let dates = self.cassette().last_withdrawals(call, &questions, &or_default(accept));
+                let times = dates.into_iter().map(|(by, date)| self.time_of_statement(by, date));
+                TrustResponse::LastWithdrawal(join_all(times).await.into_iter().max())
+            }
             TrustCall::WithdrawUnheld(id) => {
                 self.withdraw_unheld(id).await.map(|()| TrustResponse::Signed)?
             }

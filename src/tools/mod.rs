@@ -67,7 +67,7 @@ pub(crate) use self::lookup::PLACEHOLDER_KEY;
 pub(crate) use self::miss::{Compared, compare};
 pub use self::miss::{Miss, Nearest, NoAnswer};
 #[cfg(feature = "cli")]
-pub(crate) use self::nested::accepts_nested;
+pub(crate) use self::nested::why_nested_is_missing;
 pub use self::notes::{Notes, Sources};
 pub use self::placement::Offered;
 use self::question::CallStack;

@@ -136,26 +136,29 @@ pub(super) struct UsedAnswers {
     pub(super) is_uncheckable: bool,
 }
 
-/// Whether a caller accepts all answers that a tool's result was made from, directly or not.
+/// Why a caller does not get one of the answers that a tool's result was made from, if so.
 #[cfg(feature = "cli")]
-pub(crate) async fn accepts_nested(
+pub(crate) async fn why_nested_is_missing(
     host: &crate::client::Host,
     reply: &Reply,
-) -> Result<bool, crate::error::EvalError> {
+) -> Result<Option<crate::error::NotHeld>, crate::error::EvalError> {
+    use crate::error::NotHeld;
+
     let (mut pending, mut seen) = (vec![UsedAnswers::of(reply)], BTreeSet::new());
     while let Some(used) = pending.pop() {
-        let Some(used) = used else { return Ok(false) };
+        let Some(used) = used else { return Ok(Some(NotHeld::Untrusted)) };
         for used in used.answers.into_iter().filter(|it| seen.insert((it.id, it.answer))) {
             let terms = crate::request::Terms::default();
             match host.answer_on_terms(used.id, host.accepted(), terms).await? {
                 Some(it) if it.reply.answer() == used.answer => {
                     pending.push(UsedAnswers::of(&it.reply));
                 }
-                _ => return Ok(false),
+                Some(_) => return Ok(Some(NotHeld::Retracted)),
+                None => return Ok(Some(NotHeld::Untrusted)),
             }
         }
     }
-    Ok(true)
+    Ok(None)
 }
 
 impl UsedAnswers {

@@ -200,6 +200,8 @@ pub struct Members {
     labels_in_force: BTreeSet<Label>,
     /// As [`Trust::lost_at`], for members and answers with a label. That type cannot grow.
     pub(crate) label_lost_at: u64,
+    /// The same for this node's own answers, from when it has left an earlier fleet.
+    pub(crate) left_at: u64,
 }
 
 impl Members {
@@ -220,6 +222,7 @@ impl Members {
             label_digest: 0,
             labels_in_force: BTreeSet::new(),
             label_lost_at: 0,
+            left_at: 0,
         };
         members.recompute();
         members

@@ -150,8 +150,7 @@ async fn check_nobody_is_away(node: &Host) -> Result<(), Failure> {
     Err(Failure::new(exit::NOT_HELD, message, "run this on a machine that has it"))
 }
 
-/// Fails if an answer that could not be fetched may still come back. A retraction names the digest
-/// of its answer, so none can be made in advance.
+/// Fails if an answer that could not be fetched may still come back.
 async fn check_nobody_holds(node: &Host, id: ContentId) -> Result<(), Failure> {
     let holders = node.holders(id).await?.nodes;
     let who = if holders.is_empty() {

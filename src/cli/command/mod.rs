@@ -111,6 +111,7 @@ impl Options {
             host: host.clone(),
             data_dir: data_dir.to_owned(),
             is_fresh: policy == Policy::WriteOnly,
+            withdrawn_at: None,
             verified_percent: self.verify.unwrap_or_default(),
         })
     }

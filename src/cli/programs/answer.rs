@@ -19,13 +19,13 @@ use crate::cli::node_args::NodeArgs;
 use crate::cli::stale_node::narrower_accept;
 use crate::cli::{DataDir, Failure, exit, note, print_bytes, printable, runtime};
 use crate::client::Host;
-use crate::error::{EvalError, NotHeld};
+use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
 use crate::node::control::calls;
 use crate::reply::{Payload, Reply, Status};
 use crate::request::Accept;
-use crate::tools::accepts_nested;
+use crate::tools::why_nested_is_missing;
 
 /// The options that control how an answer is printed.
 #[derive(Debug, clap::Args)]
@@ -86,8 +86,8 @@ pub(super) async fn checked(node: &Host, answer: Answer) -> Result<Answer, EvalE
     };
     // The node itself refuses what may rest on an expelled member's answer.
     let is_narrow = accept.is_some_and(|it| it != Accept::Members);
-    if is_narrow && !accepts_nested(node, &answer.reply).await? {
-        return Err(EvalError::NotHeld { id: answer.id, why: NotHeld::Untrusted });
+    if is_narrow && let Some(why) = why_nested_is_missing(node, &answer.reply).await? {
+        return Err(EvalError::NotHeld { id: answer.id, why });
     }
     Ok(answer)
 }

@@ -88,13 +88,16 @@ impl Host {
     #[cfg(all(unix, feature = "cli"))]
     pub(crate) async fn has_expired(&self, time: u64, id: ContentId) -> Result<bool, EvalError> {
         let Some(max_age) = self.settings.max_age else { return Ok(false) };
-        let mut ahead = 0;
-        if let Some(record) = self.record_of(id).await? {
-            ahead = record.made_at() - self.made_at(&record).await?;
-        }
-        let time = time.saturating_sub(ahead);
+        let time = time.saturating_sub(self.lead_of_producer(id).await?);
         Ok(time < Terms::earliest(self.now(), Some(max_age))
             || Some(time) <= self.settings.expired_until)
+    }
+
+    /// How far the node knows the clock of the producer of `id` to be ahead.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) async fn lead_of_producer(&self, id: ContentId) -> Result<u64, EvalError> {
+        let Some(record) = self.record_of(id).await? else { return Ok(0) };
+        Ok(record.made_at() - self.made_at(&record).await?)
     }
 
     /// The same node, for which the answers up to this time are beyond any [`Self::max_age`].

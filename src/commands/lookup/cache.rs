@@ -9,6 +9,7 @@
 mod before;
 mod bucket;
 mod conflicts;
+mod flaky_parts;
 mod forget;
 mod outputs;
 mod passes;
@@ -395,7 +396,9 @@ impl<'a> Cache<'a> {
         self.added = of_verdict.into_iter().chain([(state, list)]).collect();
         let own: Vec<_> = self.added.iter().map(|(state, _)| *state).collect();
         if unfit == Some(Unrecordable::FlakyPart) {
-            Box::pin(self.note_flaky_parts(own[0], &reply)).await?;
+            let parts = Manifest::parts_of(&reply).into_iter().filter_map(|it| it.subject);
+            // On a full disk, the run must still refute what it contradicts.
+            let _ = Box::pin(self.note_flaky_parts(own.first().copied(), parts.collect())).await;
         }
         let admitted = self.admit(&own, doubt.is_some(), &reply, &inputs).await;
         if is_part {

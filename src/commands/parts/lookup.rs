@@ -95,8 +95,15 @@ impl Lookup {
             // A test runner that tries again after a failure expects a real run.
             if let Some(used) = cache.used.take().filter(|it| it.reply.status.is_ok())
                 && self.rejected.iter().all(|(id, _)| *id != used.id)
-                && let Some(manifest) = Manifest::of(&used.reply)
+                && let Some(mut manifest) = Manifest::of(&used.reply)
             {
+                // The command takes on the dates of the inner parts, so they must be by its clock.
+                if manifest.parts.iter().any(|it| it.made_at.is_some()) {
+                    let lead = in_time(host.lead_of_producer(used.id)).await?;
+                    for date in manifest.parts.iter_mut().filter_map(|it| it.made_at.as_mut()) {
+                        *date = date.saturating_sub(lead);
+                    }
+                }
                 return Ok(Found::Hit(Box::new(Hit { used, manifest, part: cache.part })));
             }
         }

@@ -264,7 +264,8 @@ impl<'a, 'w> Parts<'a, 'w> {
     }
 
     fn look_up(&mut self, lookup: Lookup, hold: Hold) -> Order {
-        let pending = lookup.spawn(self.host_for_lookup(), self.changes, Box::new(hold));
+        let host = self.host_for(&lookup);
+        let pending = lookup.spawn(host, self.changes, Box::new(hold));
         self.lookups.insert(self.current, pending);
         Order::Wait
     }
@@ -357,11 +358,11 @@ impl<'a, 'w> Parts<'a, 'w> {
     }
 
     /// The host for the lookup of a part of the current process.
-    fn host_for_lookup(&self) -> Host {
-        self.store
-            .cache
-            .host
-            .expired_until(self.outer_lookups().filter_map(|it| it.withdrawn_at).max())
+    fn host_for(&self, lookup: &Lookup) -> Host {
+        let PartCache { host, withdrawn_at, .. } = &self.store.cache;
+        let last = self.outer_lookups().map(|it| it.withdrawn_at).fold(*withdrawn_at, Option::max);
+        // Projects share the key of a command line, and must not all be built anew for one of them.
+        host.expired_until(last.filter(|_| !lookup.question.is_compiler()))
     }
 
     /// Begins to follow the run of the current process's part.

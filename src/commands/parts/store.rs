@@ -34,6 +34,8 @@ pub(crate) struct PartCache {
     pub(crate) data_dir: PathBuf,
     /// Whether all parts run.
     pub(crate) is_fresh: bool,
+    /// See `Cache::last_withdrawal`.
+    pub(crate) withdrawn_at: Option<u64>,
     /// The share of them that run although they are cached.
     pub(crate) verified_percent: f64,
 }

@@ -29,6 +29,7 @@ use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::watcher::cost::Cost;
 use crate::commands::watcher::output::{Output, Piece, Printed};
 use crate::commands::watcher::{Observed, OfTools, Skipping, Target, terminal};
+use crate::commands::workspace::disk::is_disk_full;
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
@@ -105,7 +106,7 @@ impl Answer {
         let printed = output.finish(dirs, question.terminals().map(|it| it && question.is_check));
         let (mut changes, data) = files::pack(&observed, question, run)?;
         // Writes are not observed, and many scripts pass although one has failed.
-        if (code != 0 || !changes.is_empty()) && files::is_disk_full(&dirs.workspace) {
+        if (code != 0 || !changes.is_empty()) && is_disk_full(&dirs.workspace) {
             return Err(Unrecordable::FullDisk);
         }
         let mut names = Vec::new();

@@ -104,17 +104,6 @@ impl PackedFile {
     }
 }
 
-/// Whether a write to this file system may just have failed for lack of space.
-pub(crate) fn is_disk_full(dir: &Path) -> bool {
-    /// File systems refuse a write while they still report some blocks.
-    const MIN_FREE_BYTES: u64 = 256 << 10;
-    let Ok(disk) = rustix::fs::statvfs(dir) else { return false };
-    let free = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
-    // One without a fixed size reports no blocks or inodes at all.
-    (disk.f_blocks > 0 && free.saturating_mul(disk.f_frsize) < MIN_FREE_BYTES)
-        || (disk.f_files > 0 && disk.f_ffree == 0)
-}
-
 /// Packs what a command changed. `run` is the time during which it ran.
 pub(crate) fn pack(
     observed: &Observed,

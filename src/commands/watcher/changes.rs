@@ -18,7 +18,7 @@ use crate::commands::key::confinement;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
-use crate::commands::record::files::is_disk_full;
+use crate::commands::workspace::disk::is_disk_full;
 use crate::commands::workspace::owner::Owner;
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;

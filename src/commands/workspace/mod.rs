@@ -2,6 +2,7 @@
 //! were made.
 
 pub(super) mod clues;
+pub(super) mod disk;
 pub(super) mod environment;
 pub(super) mod git;
 pub(super) mod history;

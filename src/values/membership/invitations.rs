@@ -224,6 +224,13 @@ impl Invitations {
             Some(_) if members.labels.len() >= MAX_LABELLED => return Err(NotAdmitted::Full),
             label => label.map(|label| members.sign_label(signer, &grant, label)),
         };
+        // A label rests on its grant, and that of a shorter membership does not replace this one.
+        let current = members.current_grant(me, guest, Role::Member);
+        if current.is_some_and(|it| it.version > grant.version)
+            && invitation.label.is_some_and(|new| members.label(guest) != Some(new))
+        {
+            return Err(NotAdmitted::IsMember);
+        }
         let bans = members.bans.iter().filter(|_| members.is_administrator(me));
         let departures = members.departures.iter();
         let over = bans.chain(departures).filter(|note| note.is_about(guest));

@@ -68,13 +68,19 @@ impl Trust {
         if members.label_lost_at != label_lost_at {
             Arc::make_mut(&mut members).label_lost_at = label_lost_at;
         }
+        if members.left_at != self.members.left_at {
+            Arc::make_mut(&mut members).left_at = self.members.left_at;
+        }
         Self { members, lost_at, ..self }
     }
 
     /// Whether a record is trusted. The caller has verified its signature.
     #[must_use]
     pub fn is_trusted(&self, record: &Record) -> bool {
-        let lost_at = record.label().map_or(self.lost_at, |_| self.members.label_lost_at);
+        let mut lost_at = record.label().map_or(self.lost_at, |_| self.members.label_lost_at);
+        if record.producer == self.me {
+            lost_at = lost_at.max(self.members.left_at);
+        }
         (record.producer == self.me || self.members.is_member(record.producer))
             && (record.upstream.is_empty() || record.began_at() > lost_at)
             && self.has_fitting_label(record)

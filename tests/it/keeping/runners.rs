@@ -176,12 +176,12 @@ fn stop_waits_until_a_member_has_heard_of_a_retraction_and_warns_otherwise() {
     let founder = Machine::new("");
     let [heard, unheard] = [(); 2].map(|()| runner_of(&founder));
     heard.ok(&["forget", "--path", "other"]);
-    assert!(!heard.ok(&["stop"]).1.contains("no member has"));
+    assert!(!heard.ok(&["stop"]).1.contains("no lasting member has"));
 
     let pid = &founder.status()["pid"];
     signal("-STOP", pid);
     unheard.ok(&["forget", "--path", "file"]);
     let told = unheard.ok(&["stop", "--wait", "200ms"]).1;
     signal("-CONT", pid);
-    assert!(told.contains("no member has this node's latest failures"), "{told}");
+    assert!(told.contains("no lasting member has this node's latest failures"), "{told}");
 }

@@ -224,10 +224,14 @@ impl Cache<'_> {
             return Ok(Some(Unreplayable::RetractedPart));
         }
         let tests = || parts.iter().filter(|it| !it.is_compiler);
-        if let Some(oldest) = tests().filter_map(|part| part.made_at).min()
-            && self.host.has_expired(oldest, id).await?
-        {
-            return Ok(Some(Unreplayable::OldPart));
+        if let Some(oldest) = tests().filter_map(|part| part.made_at).min() {
+            if self.host.has_expired(oldest, id).await? {
+                return Ok(Some(Unreplayable::OldPart));
+            }
+            // Its producer had not heard of that yet.
+            if self.last_withdrawal().await?.is_some_and(|at| (oldest..start.at).contains(&at)) {
+                return Ok(Some(Unreplayable::RetractedPart));
+            }
         }
         for part in tests() {
             if comparison.objects_to_part(part).await? {

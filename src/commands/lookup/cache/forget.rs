@@ -16,7 +16,7 @@ use crate::commands::record::answer::Manifest;
 use crate::commands::workspace::git;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
-use crate::memo::entry::{self, Entry};
+use crate::memo::entry;
 use crate::memo::refuted::UsedPart;
 use crate::memo::state::BaseDirs;
 use crate::node::control::calls;
@@ -24,11 +24,7 @@ use crate::node::forget::CallResults;
 use crate::node::trust::PartAnswer;
 use crate::node::{Forget, Selection};
 use crate::record::Trace;
-use crate::reply::Reply;
 use crate::request::{Accept, Terms};
-
-/// The kind of the note of [`Cache::note_flaky_parts`].
-const FLAKY_PARTS_KIND: &str = "command-flaky-parts";
 
 impl Cache<'_> {
     /// See [`crate::commands::forget`].
@@ -45,6 +41,7 @@ impl Cache<'_> {
         }
         let call = ContentId::from_bytes(*self.key(Scope::Shared).as_bytes());
         if self.states.is_empty() {
+            Box::pin(self.clear_flaky_parts()).await?;
             // With a bucket, the node cuts off the answers for any inputs.
             return Ok(Forgotten::Answers(self.cut_off(call, digests).await?));
         }
@@ -57,6 +54,7 @@ impl Cache<'_> {
         of_anybody.begin().await?;
         of_anybody.find_all_states().await?;
         parts.extend(of_anybody.parts(call, &digests).await?);
+        Box::pin(self.clear_flaky_parts()).await?;
         let mut answers = self.retract_parts(parts.iter().filter_map(|part| part.answer)).await?;
         answers.extend(self.retract(self.states.iter().copied()).await?);
         answers.extend(self.cut_off(call, digests).await?);
@@ -92,24 +90,6 @@ impl Cache<'_> {
             ids.extend([self.entry(ANSWER_KIND, *state)?.id, verdict.id]);
         }
         Ok(ids)
-    }
-
-    /// Notes the parts of a run in which one was flaky. It has no answer that would name them.
-    pub(super) async fn note_flaky_parts(
-        &self,
-        state: State,
-        reply: &Reply,
-    ) -> Result<(), EvalError> {
-        let mut parts = Manifest::parts_of(reply);
-        // Only their refutations are to be cleared.
-        for part in &mut parts {
-            part.answer = None;
-        }
-        self.flaky_parts(state)?.put_as_latest(entry::encode(&parts)).await
-    }
-
-    fn flaky_parts(&self, state: State) -> Result<Entry<'_>, EvalError> {
-        self.host.entry(FLAKY_PARTS_KIND, state.digest)
     }
 
     /// The [`Trace::inputs_digest`]s of the records here that have the present [`Sources`], but may
@@ -214,8 +194,6 @@ impl Cache<'_> {
         let mut answers = BTreeSet::new();
         for state in &self.states {
             answers.insert(self.entry(ANSWER_KIND, *state)?.id);
-            let note = self.flaky_parts(*state)?.get().await?;
-            parts.extend(note.as_ref().and_then(entry::decode::<Vec<_>>).into_iter().flatten());
             for entry in self.verdicts(*state)? {
                 let verdict = entry.get().await?.as_ref().and_then(entry::decode::<Verdict>);
                 if let Some(verdict) = verdict {
@@ -241,8 +219,8 @@ impl Cache<'_> {
     }
 }
 
-/// If the answer with this id is a command's, retracts its parts, from which the next run would make
-/// it again. Returns the ids of their answers.
+/// If the answer with this id is a command's, retracts its parts, from which the next run would
+/// make it again. Returns the ids of their answers.
 pub(crate) async fn forget_parts(host: &Host, id: ContentId) -> Result<Vec<ContentId>, EvalError> {
     let record = host.fetch_record(id).await?;
     let Some(record) = record.filter(|it| it.kind.as_str() == ANSWER_KIND) else {

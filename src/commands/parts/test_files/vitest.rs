@@ -282,7 +282,7 @@ impl Parts<'_, '_> {
     }
 
     fn wait_for(&mut self, id: u32, lookup: Lookup) -> Option<Order> {
-        let (host, changes) = (self.host_for_lookup(), self.changes);
+        let (host, changes) = (self.host_for(&lookup), self.changes);
         let pending = lookup.spawn(host, changes, Box::new(self.plugin()?.channel.wake_up(id)));
         self.file(id)?.state = State::LookingUp(pending);
         Some(Order::Wait)

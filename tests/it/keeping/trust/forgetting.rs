@@ -389,3 +389,12 @@ fn forget_reaches_a_checkout_with_a_default_acl() {
     founder.test(&["--forget"]);
     wait_for("the end", || !desk.is_green(&[]));
 }
+
+#[test]
+fn a_runner_is_told_that_a_shorter_membership_cannot_change_its_label() {
+    let (founder, runner) = (Machine::new(""), Machine::new(""));
+    runner.join(&founder, &CI);
+    let invitation = founder.ok(&["invite", "--label", "qa", "--member-for", "1h"]).0;
+    let joined = runner.home.command(&["join"]).env("EVALMESH_INVITATION", invitation).output();
+    assert!(!joined.expect("it runs").status.success());
+}

@@ -166,17 +166,21 @@ fn a_withdrawn_answer_is_not_made_again_from_the_parts_of_an_earlier_producer() 
 }
 
 #[test]
-fn an_administrator_clears_the_flaky_part_of_a_command_that_has_run_elsewhere() {
+fn an_administrator_clears_the_flaky_part_of_a_command_that_was_never_cached() {
     let [founder, desk] = office(["", ""]);
-    let line = ["sh", "-c", &format!("OTHER=1 {}", nested(""))];
-    desk.behaves("exit 1").run(&line);
-    assert!(!desk.behaves("true").run(&line).is_cached());
-    founder.behaves("true");
-    wait_for("the way back", || {
-        founder.attempt(&["run", "--forget"], &line);
-        !desk.ok(&["flaky"]).0.contains("unlike")
-    });
-    assert!(desk.run(&line).is_cached());
+    // The second cannot be cached for another reason too, so its inputs are not known.
+    for (version, end) in [("1", "true"), ("2", "echo > .git/changed")] {
+        let line = ["sh", "-c", &format!("{}; {end}", nested(""))];
+        let flaky = |machine: &Machine| machine.ok(&["flaky"]).0.matches("evalmesh get").count();
+        assert!(desk.behaves("cat source").edit(version).run(&SUITE).is_cached());
+        desk.behaves("cat source; exit 1").attempt(&["run", "--fresh"], &SUITE);
+        assert!(!desk.behaves("cat source").run(&line).is_cached());
+        assert_eq!(flaky(&desk), 2);
+        wait_for("the way back", || {
+            founder.behaves("cat source").edit(version).attempt(&["run", "--forget"], &line);
+            flaky(&desk) == 0
+        });
+    }
 }
 
 #[test]
