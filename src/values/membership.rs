@@ -44,7 +44,7 @@ pub(crate) use self::notes::is_note;
 #[cfg(feature = "bucket")]
 pub(crate) use self::notes::is_note_of_drop;
 use self::notes::{Kind, LATE, Note, SHORT_LIVED, end_of};
-#[cfg(feature = "bucket")]
+#[cfg(feature = "net")]
 pub(crate) use self::trust::REVOCATION_DELAY_MICROS;
 pub use self::trust::Trust;
 use crate::id::NodeId;

@@ -315,7 +315,7 @@ def with_labels(old, new, start):
     expect_refusal("label:ci", old.wasm, desk, "unlabelled", "--accept", "label:ci")
     expect_refusal("too old for labels", new.wasm, desk, "unlabelled", "--accept", "label:ci")
     with mock.patch.dict(ENV, EVALMESH_ACCEPT="label:ci"):
-        expect_refusal("the running node accepts more", new.wasm, desk, "unlabelled")
+        expect_refusal("the running node accepts more", new.cli, desk, "api")
 
     # A refutation passes through the fleet, and the old node goes on sharing.
     (founder.folder / "evalmesh.toml").write_text("ignore = ['state']")

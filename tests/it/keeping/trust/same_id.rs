@@ -50,14 +50,12 @@ fn an_answer_is_not_printed_if_its_part_is_not_accepted() {
 
 #[test]
 fn forget_ends_the_verdict_of_an_answer_that_was_evicted() {
-    let machine = Machine::new("disk_budget = '64MiB'");
-    assert!(machine.behaves("head -c 6000000 /dev/urandom > out$1").test(&[]).is_cached());
-    let (id, mut number) = (machine.id_of(&TEST), 0);
-    wait_for("the eviction", || {
-        number += 1;
-        machine.run(&["sh", "test.sh", &number.to_string()]);
-        machine.attempt(&["explain", &id], &[]).code != 0
-    });
+    let machine = Machine::new("");
+    assert!(machine.behaves("head -c 20000000 /dev/urandom > out").test(&[]).is_cached());
+    let id = machine.id_of(&TEST);
+    machine.stop();
+    machine.ok(&["ledger", "compact", "--disk-budget", "16MiB"]);
+    assert!(machine.attempt(&["explain", &id], &[]).told.contains("its payload is gone"));
     assert!(machine.is_green(&[]));
     machine.ok(&["forget", &id]);
     assert!(!machine.is_green(&[]));
