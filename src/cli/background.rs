@@ -74,8 +74,8 @@ const MAX_DESCRIPTION_CHARS: usize = 80;
 pub(super) struct StopArgs {
     #[command(flatten)]
     data: DataDir,
-    /// How long to wait at most until a connected keeper and the bucket have this node's answers.
-    /// `0s` stops at once [default: 1m].
+    /// How long to wait at most until a connected keeper and the bucket have this node's answers,
+    /// and a lasting member has its retractions. `0s` stops at once [default: 1m].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
 }
