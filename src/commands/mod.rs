@@ -358,9 +358,13 @@ pub(crate) async fn observe_build(
     let host = parts.as_ref().map(|parts| parts.host.clone());
     let cache = host.as_ref().map(|host| Box::new(Cache::without_lookup(host, question)));
     if let Some((parts, cache)) = parts.as_mut().zip(cache.as_ref()) {
-        // The first part finds out if the node has failed.
-        let withdrawn_at = timeout(RECORD_TIMEOUT, cache.last_withdrawal()).await;
-        parts.withdrawn_at = withdrawn_at.ok().and_then(Result::ok).flatten();
+        match timeout(RECORD_TIMEOUT, cache.last_withdrawal()).await {
+            Ok(Ok(time)) => parts.withdrawn_at = time,
+            failure => {
+                debug!(?failure, "only compilers are replayed, since it may have been forgotten");
+                parts.withdrawn_at = Some(u64::MAX);
+            }
+        }
     }
     let progress = Progress::default();
     let running = observe(question, &history, None, progress.clone(), parts);
