@@ -56,10 +56,7 @@ pub(super) struct Tracked {
     /// The questions and answers of its model calls and programs; see `served`.
     #[cfg(feature = "cli")]
     served: std::collections::BTreeSet<(crate::id::ContentId, Digest)>,
-    /// The same for the programs that this node has computed for it.
-    #[cfg(feature = "cli")]
-    computed: std::collections::BTreeSet<(crate::id::ContentId, Digest)>,
-    /// Whether one of its answers has not been computed for it.
+    /// Whether one of those has not been computed for it.
     was_served: bool,
     /// A tool that it has asked, and whose definition a lookup cannot know.
     pub(super) unknown_tool: Option<String>,

@@ -8,7 +8,6 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest};
-use crate::record::Record;
 use crate::tools::nested::UsedAnswer;
 
 impl Call {
@@ -30,52 +29,40 @@ impl Call {
 
     /// Notes that the tool gets the answer of a program.
     pub(crate) fn note_answer(&self, answer: &Answer) {
-        let recorded = (answer.id, answer.reply.answer());
         if answer.origin != Origin::Computed {
             self.begin_replay();
-            self.end_replay(Some(recorded));
-        } else if self.host.tape_path().is_none() {
-            self.tracked().computed.insert(recorded);
+            self.end_replay(Some((answer.id, answer.reply.answer())));
         }
     }
 }
 
 impl Tracked {
-    /// Adds what other nodes have had a hand in to the answers that each lookup checks.
+    /// Adds the answers of other nodes to those that each lookup checks.
     pub(in crate::tools) async fn add_served(&mut self, host: &Host) -> Result<(), EvalError> {
-        if self.served.is_empty() && self.computed.is_empty() {
+        if self.served.is_empty() {
             return Ok(());
         }
         let me = host.id().await?;
-        // A program may have asked other programs.
-        let may_be_foreign = |record: &Record| record.producer != me || !record.upstream.is_empty();
         for (id, answer) in std::mem::take(&mut self.served) {
             let record = host.fetch_record(id).await?;
             // It may have been replaced meanwhile.
-            match record.filter(|it| it.answer() == answer) {
-                Some(record) if may_be_foreign(&record) => self.depend_on_served(id, answer),
-                Some(_) => {}
-                None => self.is_volatile = true,
-            }
-        }
-        for (id, answer) in std::mem::take(&mut self.computed) {
-            if host.record_of(id).await?.as_ref().is_some_and(may_be_foreign) {
-                self.depend_on_served(id, answer);
+            let Some(record) = record.filter(|it| it.answer() == answer) else {
+                self.is_volatile = true;
+                continue;
+            };
+            if record.producer != me {
+                // They are no sign that the tool has no other inputs.
+                self.has_direct_calls = true;
+                self.used.answers.insert(UsedAnswer {
+                    id,
+                    answer,
+                    max_age: None,
+                    accept: None,
+                    lists: Vec::new(),
+                    is_list: false,
+                });
             }
         }
         Ok(())
-    }
-
-    fn depend_on_served(&mut self, id: ContentId, answer: Digest) {
-        // It is no sign that the tool has no other inputs.
-        self.has_direct_calls = true;
-        self.used.answers.insert(UsedAnswer {
-            id,
-            answer,
-            max_age: None,
-            accept: None,
-            lists: Vec::new(),
-            is_list: false,
-        });
     }
 }
