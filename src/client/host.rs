@@ -402,21 +402,6 @@ impl Host {
         Ok(self.call(calls::select(selection, MAX_SELECTED)).await?)
     }
 
-    /// The newest accepted record for `id`. If `id` names just a tool and its arguments, this is
-    /// the call's newest result, for whatever state of its files.
-    pub(crate) async fn newest(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
-        let filter = match self.accepted() {
-            Some(accept) => Some((self.id().await?, accept)),
-            None => None,
-        };
-        let is_accepted =
-            |record: &Record| filter.iter().all(|(me, accept)| record.is_accepted(*me, accept));
-        if let Some(record) = self.select(Selection::Of(id)).await?.into_iter().find(is_accepted) {
-            return Ok(Some(record));
-        }
-        Ok(self.record_of(id).await?.filter(is_accepted))
-    }
-
     /// The record that answers exactly this question, if there is one. Of several, this is the one
     /// that a lookup would use.
     pub(crate) async fn record_of(&self, id: ContentId) -> Result<Option<Record>, EvalError> {

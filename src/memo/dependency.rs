@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
-use crate::record::RootKind;
 pub(crate) use crate::record::{NESTED, NESTED_TOOL, RESULT_ENCODING};
+use crate::record::{Record, RootKind};
 use crate::reply::{Payload, Reply};
 
 /// The name of the only file in a reply that is a dependency list.
@@ -73,6 +73,11 @@ impl Dependency {
         let data = Payload::Inline(bytes.into());
         let file = crate::reply::OutputFile { path: LIST_FILE.parse()?, executable: false, data };
         Ok(Reply { stdout: None, files: vec![file], ..Reply::ok(Bytes::new()) })
+    }
+
+    /// Whether this is the record of a dependency list, and not of a result.
+    pub(crate) fn is_list(record: &Record) -> bool {
+        matches!((&record.stdout, &record.files[..]), (None, [it]) if it.path.as_str() == LIST_FILE)
     }
 
     /// Decodes a dependency list. Returns `None` for a tool's own reply.

@@ -24,7 +24,7 @@ use super::{Host, NoAnswer, Tool, Workspace};
 use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{Dependency, Fingerprints};
-use crate::node::Node;
+use crate::node::{Node, Selection};
 use crate::record::{Record, RootKind};
 use crate::reply::{Payload, Reply};
 use crate::request::{Accept, Class};
@@ -179,11 +179,18 @@ impl Notes {
         }
     }
 
-    /// The newest note with this key, whatever has happened to its sources. `None` if there is
-    /// none.
+    /// The newest note with this key that the node holds, whatever has happened to its sources. If
+    /// it holds none, this is what [`Self::lookup`] finds on its peers, or `None`.
     pub async fn newest(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, EvalError> {
-        let Some(record) = self.0.host.newest(self.id(key)?).await? else { return Ok(None) };
-        Ok(Some(value_of(&self.0.host.get(record.request).await?.reply)))
+        let first = self.first_question(key.as_ref())?;
+        let answer = match newest_result(&self.0.host, first.id).await? {
+            Some(record) => Some(self.0.host.get(record.request).await?),
+            // This includes a note that a lookup has just fetched, and that is still being stored.
+            None => self.0.walk_as_listed(first).await?.1.ok(),
+        };
+        // A later note with more sources puts a list in the place of an earlier one.
+        let note = answer.filter(|it| Dependency::decode_list(&it.reply).is_none());
+        Ok(note.map(|it| value_of(&it.reply)))
     }
 
     /// The question that contains only the key.
@@ -216,7 +223,7 @@ impl Notes {
         fingerprints.extend(self.0.current_fingerprints(unhashed).await?);
         for id in answers {
             // The caller has named this answer, whoever has made it.
-            let record = self.0.host.accept(Accept::Members).newest(id).await?;
+            let record = newest_result(&self.0.host.accept(Accept::Members), id).await?;
             let record = record.ok_or(EvalError::NotHeld { id, why: NotHeld::NeverSeen })?;
             for (dependency, fingerprint) in dependencies_of(&record) {
                 if *fingerprints.entry(dependency.clone()).or_insert(fingerprint) != fingerprint {
@@ -230,6 +237,22 @@ impl Notes {
         }
         Ok(fingerprints)
     }
+}
+
+/// The newest accepted result for `id` that the node holds. If `id` names just a tool and its
+/// arguments, this is the call's newest result, for whatever state of its files.
+async fn newest_result(host: &Host, id: ContentId) -> Result<Option<Record>, EvalError> {
+    let filter = match host.accepted() {
+        Some(accept) => Some((host.id().await?, accept)),
+        None => None,
+    };
+    let is_accepted =
+        |record: &Record| filter.iter().all(|(me, accept)| record.is_accepted(*me, accept));
+    if let Some(record) = host.select(Selection::Of(id)).await?.into_iter().find(is_accepted) {
+        return Ok(Some(record));
+    }
+    // A node can hold a peer's list of dependencies without any result that follows from it.
+    Ok(host.record_of(id).await?.filter(|it| is_accepted(it) && !Dependency::is_list(it)))
 }
 
 /// The dependencies that using a recorded answer brings: what it read (its trace), the answers that

@@ -9,7 +9,7 @@ use evalmesh::membership::Role;
 use evalmesh::node::Network;
 use evalmesh::request::Accept;
 use evalmesh::tools::{Forget, Policy, Sources, Tool};
-use evalmesh::{Call, Node, ToolError};
+use evalmesh::{Call, EvalError, Node, ToolError};
 
 fn node() -> Node {
     let listen = vec!["127.0.0.1:0".parse().expect("an address")];
@@ -97,6 +97,27 @@ async fn a_note_with_a_source_outside_of_its_directory_stays_on_its_machine() {
     there.record("k", "theirs", Sources::none().file(file.path())).await.expect("recorded");
     assert_eq!(there.lookup("k").await.expect("a note"), "theirs");
     assert_eq!(here.lookup("k").await.expect("a note"), "mine");
+}
+
+#[tokio::test]
+async fn the_list_of_a_peers_sources_is_not_taken_for_its_note() {
+    let [first, second] = joined().await;
+    let dirs = ["one", "other"].map(|text| {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("f"), text).expect("written");
+        dir
+    });
+    let here = first.notes("n").in_dir(dirs[0].path());
+    let there = second.notes("n").in_dir(dirs[1].path());
+    here.record("k", "text", Sources::none().file("f")).await.expect("recorded");
+    let id = there.id("k").expect("an id");
+    until(async || second.get(id).await.is_ok() && second.explain(id).await.is_ok()).await;
+
+    assert_eq!(there.newest("k").await.expect("no error"), None);
+    let derived = there.record("derived", "text", Sources::none().answer(id)).await;
+    assert!(matches!(derived, Err(EvalError::NotHeld { .. })), "it would lack `f`: {derived:?}");
+    let with_same_file = there.in_dir(dirs[0].path());
+    assert_eq!(with_same_file.newest("k").await.expect("no error"), Some("text".into()));
 }
 
 #[tokio::test]
