@@ -65,6 +65,8 @@ lint_node() {
 isolated() {
     local as_root=()
     ((EUID == 0)) || as_root=(--map-root-user)
+    # Node parses these at each start, and the tests reach no server that needs them.
+    unset NODE_EXTRA_CA_CERTS
     # The shell stays, as the process that reaps orphans.
     unshare "${as_root[@]}" --net --pid --kill-child --mount-proc \
         bash -c 'ip link set lo up && "$@"; exit' - "$@"

@@ -28,5 +28,7 @@ cp agent.mjs "$SDKS"
 
 sandbox=(unshare --net --pid --kill-child --mount-proc)
 ((EUID == 0)) || sandbox+=(--map-root-user)
+# Node parses these at each start, and the tests reach no server that needs them.
+unset NODE_EXTRA_CA_CERTS
 # The shell stays, and reaps the background nodes.
 "${sandbox[@]}" bash -c 'ip link set lo up && python3 -B -m unittest "$@"; exit' - "$@"

@@ -3,14 +3,16 @@
 # Runs the steps of tests/run.sh and .ci/run, some of them side by side.
 
 # Runs a command, then prints its output in one piece, so that it does not mix with that of others.
+# The CPU time lacks that of processes which nobody waits for, such as nodes in the background.
 step() {
-    local log began=$SECONDS status=0 result=passed
+    local log took status=0 result=passed TIMEFORMAT='%0R s (CPU: %0U s user, %0S s system)'
     log=$(mktemp)
     # A shell's background jobs ignore these signals, and the tests send them.
-    env --default-signal=INT,QUIT "$@" >"$log" 2>&1 </dev/null || status=$?
+    { time env --default-signal=INT,QUIT "$@" >"$log" 2>&1 </dev/null; } 2>"$log.time" || status=$?
+    took=$(tail -n 1 "$log.time")
     ((status == 0)) || result="FAILED with status $status"
-    printf '\n== %s\n%s\n== %s in %s s: %s\n' "$*" "$(<"$log")" "$result" $((SECONDS - began)) "$*"
-    rm "$log"
+    printf '\n== %s\n%s\n== %s in %s: %s\n' "$*" "$(<"$log")" "$result" "$took" "$*"
+    rm "$log" "$log.time"
     return "$status"
 }
 

@@ -13,7 +13,7 @@ use super::LEAF;
 use crate::id::Digest;
 
 /// Computes the digest and the outboard of a payload that comes in pieces.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TreeHasher {
     /// The chaining values (hashes) of complete subtrees, the largest first.
     stack: Vec<ChainingValue>,
@@ -25,18 +25,6 @@ pub struct TreeHasher {
     filled: u64,
     /// The part of the outboard that was not taken yet.
     parents: Vec<u8>,
-}
-
-impl Default for TreeHasher {
-    fn default() -> Self {
-        Self {
-            stack: Vec::new(),
-            leaves: 0,
-            leaf: blake3::Hasher::new(),
-            filled: 0,
-            parents: Vec::new(),
-        }
-    }
 }
 
 impl TreeHasher {

@@ -225,7 +225,7 @@ run(); {RUST_PAUSE} assert_eq!(run(), b"true") }}\n""",
             "volume": "old\n",
             "mounted": sh('mount --bind volume out && exec "$@"'),
         })
-        self.passes("./job")
+        self.assertIn(", cached", self.passes("./job").stderr)
         self.write({"out": "old\n"})
         done = self.passes("./job", under="unshare --mount ./mounted")
         self.assertEqual(self.read("volume"), "new\n", done)
