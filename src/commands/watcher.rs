@@ -139,6 +139,8 @@ pub(super) struct Watcher<'a> {
     changed_below: FastSet<PathBuf>,
     /// The missing paths that it has tried to remove.
     cleared: FastSet<PathBuf>,
+    /// The temporary paths that it could make only because they were free.
+    taken_temporary: FastSet<PathBuf>,
     /// The unchanged paths that a helper such as `cp` has examined, with the first such process.
     helper_looks: FastMap<PathBuf, usize>,
     /// The new directory that it listed last, with its stamp.
@@ -453,6 +455,7 @@ impl<'a> Watcher<'a> {
             new_names: FastSet::default(),
             changed_below: FastSet::default(),
             cleared: FastSet::default(),
+            taken_temporary: FastSet::default(),
             helper_looks: FastMap::default(),
             last_new_listing: None,
             writes: None,

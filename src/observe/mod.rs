@@ -200,7 +200,7 @@ pub(crate) enum Untracked {
     Descriptor,
     /// Output went to a file from which it cannot be read back reliably, as with `>>`.
     SharedOutput,
-    /// A device whose content is not known.
+    /// A device whose content is not known, or a change to the settings of the kernel.
     Device,
     /// Processes that are not part of the command were inspected, traced or signalled.
     Processes,
@@ -527,7 +527,7 @@ impl std::fmt::Display for Untracked {
             Self::StandardInput => "it may have read standard input",
             Self::Descriptor => "it used open files beside the standard streams",
             Self::SharedOutput => "its output was added to a file",
-            Self::Device => "it used a device",
+            Self::Device => "it used a device, or changed a setting of the kernel",
             Self::Processes => "it looked at other processes",
             Self::Unreadable => "one of its calls could not be read",
             Self::Setuid => "it ran a program with more rights (setuid)",

@@ -181,7 +181,18 @@ impl Part {
         let options =
             |arg| rule.search_options.iter().filter_map(move |it| str::strip_prefix(arg, it));
         let dirs = argv.iter().map(String::as_str).flat_map(options);
-        let searched_dirs = dirs.filter_map(|dir| cwd.join(dir).canonicalize().ok()).collect();
+        let mut searched_dirs: Vec<_> =
+            dirs.filter_map(|dir| cwd.join(dir).canonicalize().ok()).collect();
+        // In the directory of any other `-L`, the compiler looks for libraries by their names.
+        for (index, arg) in argv.iter().enumerate() {
+            let value = if arg == "-L" { argv.get(index + 1) } else { Some(arg) };
+            let Some(value) = value.filter(|_| arg.starts_with("-L")) else { continue };
+            if !rule.search_options.iter().any(|option| value.starts_with(option)) {
+                let name = value.trim_start_matches("-L").rsplit('=').next().unwrap_or_default();
+                let dir = cwd.join(name).canonicalize().ok();
+                searched_dirs.retain(|searched| Some(searched) != dir.as_ref());
+            }
+        }
         let test_file = (rule.kind == PartKind::TestFile).then(TestFile::default);
         Self { rule, searched_dirs, key_in_own_project: None, unkeyed: Vec::new(), test_file }
     }

@@ -3,11 +3,12 @@
 //! A *fingerprint* is a hash of the present state of an input. An answer is recorded under the
 //! fingerprints of all its inputs, so it is found exactly where all of them are the same.
 
+mod machine;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -17,11 +18,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
-use super::locations::{self, Location, portable_text};
+pub(crate) use self::machine::{machine_property, output_widths};
+use super::locations::{Location, portable_text};
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::{confinement, libraries, package_scope, search_path, texts, variables};
+use super::{package_scope, search_path, variables};
 use crate::commands::config::patterns::Glob;
-use crate::commands::repository;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::entry::Key;
@@ -95,9 +96,14 @@ pub(crate) const KERNEL_SETTING: &str = "the kernel's setting ";
 const PARENT: &str = "the path of ";
 /// Followed by the portable name of a file; see [`locations::named_parents`].
 pub(crate) const NAMED_PARENTS: &str = "what applies to this folder in ";
+/// Followed by a name such as `../sdk`, and the portable name of installed software.
+const OTHER_COPY: &str = "whether other software is at ";
+/// Followed by a portable name.
+const IN_THE_WAY: &str = "whether a directory is at ";
 /// Stands between two paths, neither of which can have two slashes in a row.
 const PATH_SEPARATOR: &[u8] = b" // ";
 pub(crate) const OUTPUT_WIDTH: &str = "the width of the terminal";
+pub(crate) const OUTPUT_FILE: &str = "whether the output goes to a file";
 pub(crate) const INPUT_WIDTH: &str = "the width of the input's terminal";
 /// The name of the input for all variables of a part, except those that any shell changes.
 pub(crate) const ALL_VARIABLES: &str = "*";
@@ -136,6 +142,18 @@ impl Input {
         (Self::new(Kind::Machine, name), of_property(&encoded_time(time)))
     }
 
+    /// The input for whether a checkout has its own copy of software that lies near this one.
+    pub(crate) fn other_copy(installed: &Path, dirs: &BaseDirs) -> Option<Self> {
+        let installed = Self::at(Kind::State, installed, dirs);
+        let names = [installed.relative_alias(dirs)?.name, installed.name].join(PATH_SEPARATOR);
+        Some(Self::new(Kind::Machine, [OTHER_COPY.as_bytes(), &names].concat()))
+    }
+
+    /// The input for whether a directory keeps a file from being written.
+    pub(crate) fn directory_in_the_way(path: &Path, dirs: &BaseDirs) -> Self {
+        Self::new(Kind::Machine, [IN_THE_WAY.as_bytes(), &dirs.portable_name(path)].concat())
+    }
+
     /// The reverse of [`Self::location`].
     pub(crate) fn as_location(&self) -> Option<Location> {
         Location::ALL.into_iter().find(|location| *self == Self::location(*location))
@@ -161,8 +179,7 @@ impl Input {
         if self.kind != Kind::Order {
             return None;
         }
-        let (source, rest) = self.name.split_at(memchr::memmem::find(&self.name, PATH_SEPARATOR)?);
-        Some([dirs.path(source), dirs.path(&rest[PATH_SEPARATOR.len()..])])
+        two_paths(&self.name, dirs)
     }
 
     /// Whether it is a path outside the workspace.
@@ -327,6 +344,12 @@ const PREFIXES: [(Kind, &str); 10] = [
     (Kind::Variable, "variable "),
     (Kind::Machine, ""),
 ];
+
+/// The paths on both sides of a [`PATH_SEPARATOR`].
+fn two_paths(names: &[u8], dirs: &BaseDirs) -> Option<[PathBuf; 2]> {
+    let (first, rest) = names.split_at(memchr::memmem::find(names, PATH_SEPARATOR)?);
+    Some([dirs.path(first), dirs.path(&rest[PATH_SEPARATOR.len()..])])
+}
 
 /// Fingerprints many inputs, on several threads if that pays.
 pub(crate) fn fingerprints(inputs: &[&Input], dirs: &BaseDirs) -> Vec<Digest> {
@@ -493,64 +516,6 @@ pub(crate) fn matching(glob: &Glob, dirs: &BaseDirs) -> Vec<Vec<u8>> {
     let is_match =
         |path: &Path| path.strip_prefix(&dirs.workspace).is_ok_and(|it| set.is_match(it));
     entries.filter(|it| is_match(it.path())).map(|it| dirs.portable_name(it.path())).collect()
-}
-
-pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
-    match name {
-        HOST_NAME => rustix::system::uname().nodename().to_bytes().to_owned(),
-        KERNEL => rustix::system::uname().release().to_bytes().to_owned(),
-        IGNORED_SIGNALS => crate::observe::ignored_signals().to_le_bytes().to_vec(),
-        OUTPUT_WIDTH => output_widths().map(u16::to_le_bytes).concat(),
-        INPUT_WIDTH => width(io::stdin().as_fd()).to_le_bytes().to_vec(),
-        WORKSPACE | WORKSPACE_BY_NAME => {
-            Location::Workspace.path(dirs).unwrap_or_default().to_owned()
-        }
-        WAY_OUT => super::way::out_of_workspace(dirs),
-        EXCLUSIONS => repository::exclusions(dirs),
-        INDEX => repository::index_entries(&dirs.workspace),
-        SANDBOX => confinement::of_process(),
-        HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
-        PROCESSOR => {
-            let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-            let fields = ["vendor_id", "cpu family", "model", "flags", "Features", "CPU "];
-            let lines = info.lines().filter(|line| fields.iter().any(|it| line.starts_with(it)));
-            lines.collect::<BTreeSet<_>>().into_iter().flat_map(str::bytes).collect()
-        }
-        _ if let Some(steps) = name.strip_prefix(PARENT) => {
-            let parent = dirs.workspace.ancestors().nth(steps.matches("../").count());
-            parent.map(|it| dirs.portable_name(it)).unwrap_or_default()
-        }
-        _ if let Some(name) = name.strip_prefix(MOUNT) => {
-            let path = dirs.path(name.as_bytes());
-            vec![
-                confinement::is_mounted_read_only(&path).into(),
-                confinement::is_mounted_without_exec(&path).into(),
-            ]
-        }
-        _ if let Some(name) = name.strip_prefix(MODIFIED) => {
-            entry_modified(&dirs.path(name.as_bytes())).map(encoded_time).unwrap_or_default()
-        }
-        _ if let Some(file) = name.strip_prefix(NAMED_PARENTS) => {
-            let text = texts::read_searched_text(&dirs.path(file.as_bytes()));
-            locations::named_parents(&text.unwrap_or_default(), dirs)
-        }
-        _ if let Some(setting) = name.strip_prefix(KERNEL_SETTING) => {
-            // The name may come from another machine, and must not lead elsewhere.
-            let path = (!setting.contains("..")).then(|| format!("/proc/sys/{setting}"));
-            path.and_then(|path| fs::read(path).ok()).unwrap_or_default()
-        }
-        _ => name.strip_prefix(libraries::INPUT_PREFIX).map(libraries::entries).unwrap_or_default(),
-    }
-}
-
-/// The [`width`] of stdout and stderr.
-pub(crate) fn output_widths() -> [u16; 2] {
-    [width(io::stdout().as_fd()), width(io::stderr().as_fd())]
-}
-
-/// The columns of a terminal, or 0 for another stream.
-fn width(stream: BorrowedFd<'_>) -> u16 {
-    rustix::termios::tcgetwinsize(stream).map_or(0, |size| size.ws_col)
 }
 
 #[cfg(test)]

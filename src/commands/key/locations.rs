@@ -2,7 +2,9 @@
 //! and checkouts, so keys and recorded output refer to them by name.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -159,6 +161,17 @@ pub(crate) fn has_embedded_workspace(piece: &[u8], dirs: &BaseDirs) -> bool {
     memchr::memmem::find_iter(piece, path).any(|at| !continues_file_name(&piece[at + path.len()..]))
 }
 
+/// Whether a path outside the workspace is made from its path, as `$PWD@tmp` and `/objects/$PWD`
+/// are. Another checkout has the same key for such a path, and means another file.
+pub(crate) fn is_named_after_workspace(path: &Path, dirs: &BaseDirs) -> bool {
+    let [text, workspace] = [path, &dirs.workspace].map(|it| it.as_os_str().as_encoded_bytes());
+    let is_whole = |at: usize| {
+        (at == 0 || is_deep(workspace))
+            && text.get(at + workspace.len()).is_none_or(|next| !next.is_ascii_alphanumeric())
+    };
+    !path.starts_with(&dirs.workspace) && memchr::memmem::find_iter(text, workspace).any(is_whole)
+}
+
 /// Whether text has the workspace's path in the name of a symbol, as `objcopy` and `xxd` make them.
 pub(crate) fn has_workspace_as_symbol(text: &[u8], dirs: &BaseDirs) -> bool {
     let Some(path) = Location::Workspace.path(dirs).filter(|it| is_deep(it)) else { return false };
@@ -197,6 +210,20 @@ pub(crate) fn level_of_parent_in(text: &[u8], dirs: &BaseDirs) -> Option<usize> 
         child = path;
     }
     None
+}
+
+/// Whether a text has a relative path from the workspace to a directory in `/`, as `ln -sr` makes
+/// it. That depends on the number of the workspace's parents.
+pub(crate) fn climbs_to_root(text: &[u8], dirs: &BaseDirs) -> bool {
+    let way_up = b"../".repeat(dirs.workspace.iter().count().max(2) - 1);
+    memchr::memmem::find_iter(text, &way_up).any(|at| {
+        let mut rest = &text[at..];
+        while let Some(after) = rest.strip_prefix(b"../") {
+            rest = after;
+        }
+        let len = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
+        len > 0 && Path::new("/").join(OsStr::from_bytes(&rest[..len])).is_dir()
+    })
 }
 
 /// Whether a path has too many parts to be in a text by chance.
@@ -265,6 +292,22 @@ mod tests {
         assert_eq!(levels, [None, Some(1), Some(2), Some(3)]);
         for by_chance in ["/srv", "/srv/.tool/a", "lib/srv/a"] {
             assert_eq!(level_of_parent_in(by_chance.as_bytes(), &dirs), None, "{by_chance}");
+        }
+    }
+
+    #[test]
+    fn a_path_beside_the_workspace_can_be_named_after_it() {
+        for (workspace, path, expected) in [
+            ("/ci/job", "/ci/job@tmp/a", true),
+            ("/ci/job", "/ci/job-deps", true),
+            ("/ci/job", "/objects/ci/job/a.o", true),
+            ("/ci/job", "/ci/job/a", false),
+            ("/ci/job", "/ci/jobs", false),
+            ("/src", "/src.out/a", true),
+            ("/src", "/usr/src/a", false),
+        ] {
+            let dirs = BaseDirs { workspace: workspace.into(), home: None };
+            assert_eq!(is_named_after_workspace(Path::new(path), &dirs), expected, "{path}");
         }
     }
 

@@ -9,6 +9,7 @@ pub(super) mod locations;
 mod package_scope;
 pub(super) mod question;
 pub(super) mod search_path;
+pub(super) mod software;
 pub(crate) mod streams;
 pub(super) mod texts;
 pub(super) mod variables;

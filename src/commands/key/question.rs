@@ -20,7 +20,7 @@ use super::locations::{is_plain, portable_text};
 use super::search_path::{self, SearchPath};
 use super::streams::Streams;
 use super::variables::{self, JOBSERVER, LAYOUT, SHELL_VARIABLES, UNLISTED_VARIABLES, Variables};
-use super::way;
+use super::{software, way};
 use crate::commands::agents;
 use crate::commands::config::part::{Part, PartKind, PartRule, TestFile};
 use crate::commands::config::patterns::{Glob, any_matches};
@@ -444,27 +444,9 @@ impl Question {
         self.env.iter().find(|(other, _)| other == name).map(|(_, value)| value)
     }
 
-    /// The directories that hold installed programs: for `~/venv/bin` on the `PATH`, all of
-    /// `~/venv`, and those in variables such as `RUSTUP_HOME`. None of them contains the workspace.
+    /// The [`software::install_dirs`] that its variables name.
     pub(crate) fn install_dirs(&self) -> Vec<PathBuf> {
-        let entries = self.variable("PATH").into_iter().flat_map(std::env::split_paths);
-        let install_dir = |entry: PathBuf| {
-            let entry = entry.canonicalize().ok().filter(|_| entry.is_absolute())?;
-            let is_hidden = |dir: &&Path| {
-                dir.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"."))
-            };
-            let prefix = entry.parent().filter(|_| entry.ends_with("bin"));
-            let mut candidates = entry
-                .ancestors()
-                .find(is_hidden)
-                .into_iter()
-                .chain(prefix)
-                .chain([entry.as_path()]);
-            candidates.find(|dir| !self.dirs.workspace.starts_with(dir)).map(Path::to_owned)
-        };
-        let is_root = |name: &[u8]| name.ends_with(b"_HOME") || name.ends_with(b"ROOT");
-        let roots = self.env.iter().filter(|(name, _)| is_root(name.as_encoded_bytes()));
-        entries.chain(roots.map(|(_, dir)| dir.into())).filter_map(install_dir).collect()
+        software::install_dirs(&self.env, &self.dirs)
     }
 }
 

@@ -19,6 +19,9 @@ use crate::commands::{FILE_CLOCK_LAG, wall_clock};
 use crate::memo::refuted::UsedPart;
 use crate::observe::{EventSink, Process};
 
+/// The options with which compilers are told where to write.
+const OUTPUT_OPTIONS: [&str; 3] = ["-o", "--out-dir", "-MF"];
+
 /// `None` once the part has ended.
 type Slot<'a> = Option<Watcher<'a>>;
 
@@ -148,10 +151,32 @@ impl Running {
     }
 }
 
-/// Whether an argument names each of these paths, or its directory other than `cwd` and above.
+/// Whether an option for outputs names each of these paths, or its directory other than `cwd` and
+/// above.
 fn are_named(changes: &[Changed], argv: &[String], cwd: &Path) -> bool {
-    let values = argv.iter().filter_map(|arg| arg.rsplit('=').next());
-    let named = values.filter_map(|value| cwd.join(value).canonicalize().ok());
+    let named = named_outputs(argv).filter_map(|value| cwd.join(value).canonicalize().ok());
     let named: Vec<_> = named.filter(|path| !cwd.starts_with(path)).collect();
     changes.iter().all(|change| named.iter().any(|path| change.path.starts_with(path)))
+}
+
+/// The values of the [`OUTPUT_OPTIONS`]. Other arguments may be a directory's name by chance.
+fn named_outputs(argv: &[String]) -> impl Iterator<Item = &str> {
+    argv.iter().enumerate().filter_map(|(index, arg)| {
+        match OUTPUT_OPTIONS.iter().find_map(|option| arg.strip_prefix(option))? {
+            "" => argv.get(index + 1).map(String::as_str),
+            value => value.rsplit('=').next(),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_options_for_outputs_name_them() {
+        let line = "rustc --crate-name app -L native=lib --out-dir out -oa.o --out-dir=b -MF c.d";
+        let argv: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        assert_eq!(named_outputs(&argv).collect::<Vec<_>>(), ["out", "a.o", "b", "c.d"]);
+    }
 }

@@ -4,7 +4,7 @@
 //! the data of all files that the command wrote.
 
 use std::cell::LazyCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
 use std::io;
 use std::ops::{Deref, Range};
@@ -23,6 +23,7 @@ use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::key::locations::Location;
 use crate::commands::key::question::Question;
+use crate::commands::key::software;
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
@@ -139,6 +140,10 @@ impl Answer {
         if streams.any(|(text, width)| width > 0 && terminal::needs_width(text, width.into())) {
             for_replay.extend([Input::new(Kind::Machine, input::OUTPUT_WIDTH).now(dirs)]);
         }
+        // An archiver such as `zip` writes another format where it cannot seek.
+        if question.part.is_none() && printed.streams[0].contains(&0) {
+            for_replay.extend([Input::new(Kind::Machine, input::OUTPUT_FILE).now(dirs)]);
+        }
         for (input, fingerprint) in inputs.iter_mut().chain(&mut for_replay) {
             *fingerprint = input.fingerprint_in_part(question).unwrap_or(*fingerprint);
         }
@@ -219,25 +224,35 @@ fn reduce_to_type(inputs: &mut Inputs, path: &Path, dirs: &BaseDirs) {
     }
 }
 
-/// Lists each input near the workspace a second time, under a name such as `../lib`, unless the
-/// `PATH` leads to it and so fixes its place.
+/// Lists each input near the workspace a second time, under a name such as `../lib`. For installed
+/// software it is enough that no other copy has that name.
 fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
-    let (dirs, install_dirs) = (&question.dirs, question.install_dirs());
-    let alias = |(input, fingerprint): (&Input, &Digest)| {
-        let alias = input.is_path().then(|| input.relative_alias(dirs))??;
-        let path = dirs.path(&input.name);
+    let dirs = &question.dirs;
+    // A makefile may have derived the variables of a part from the place of the workspace.
+    let install_dirs = match question.part {
+        Some(_) => software::install_dirs(&std::env::vars_os().collect::<Vec<_>>(), dirs),
+        None => question.install_dirs(),
+    };
+    let (mut aliases, mut used_dirs) = (Vec::new(), BTreeSet::new());
+    for (input, fingerprint) in inputs.iter().filter(|(input, _)| input.is_path()) {
+        let Some(alias) = input.relative_alias(dirs) else { continue };
         // A search through all parents has an input of its own, which holds at any depth.
         let mut name = &alias.name[..];
         while let Some(rest) = name.strip_prefix(b"../") {
             name = rest;
         }
-        let is_searched =
-            input::is_absent(*fingerprint) && inputs.contains_key(&Input::new(Kind::Above, name));
-        let is_installed = install_dirs.iter().any(|dir| path.starts_with(dir));
-        (!is_searched && !is_installed).then_some((alias, *fingerprint))
-    };
-    let aliases: Vec<_> = inputs.iter().filter_map(alias).collect();
+        if input::is_absent(*fingerprint) && inputs.contains_key(&Input::new(Kind::Above, name)) {
+            continue;
+        }
+        let path = dirs.path(&input.name);
+        match install_dirs.iter().find(|dir| path.starts_with(dir)) {
+            Some(dir) => used_dirs.extend([dir]),
+            None => aliases.push((alias, *fingerprint)),
+        }
+    }
     inputs.extend(aliases);
+    let copies = used_dirs.into_iter().filter_map(|dir| Input::other_copy(dir, dirs));
+    inputs.extend(copies.map(|input| input.now(dirs)));
     inputs
 }
 

@@ -175,7 +175,15 @@ fn seconds(time: SystemTime) -> Option<u64> {
 fn make_portable(file: &mut PackedFile, data: &mut Vec<u8>, compiler: &Path, dirs: &BaseDirs) {
     let [(0, range)] = &mut file.extents[..] else { return };
     if range.len() as u64 == file.len && !data[range.clone()].contains(&0) {
-        file.wrapping = Wrapping::of(compiler, &data[range.clone()]);
+        let text = &data[range.clone()];
+        let wrapping = Wrapping::of(compiler).map(|it| (it, it.apply(text)));
+        file.wrapping = match wrapping {
+            // Its lines cannot be broken anew, so it keeps its paths.
+            Some((_, None)) => return,
+            Some((wrapping, Some(wrapped))) if wrapped == text => Some(wrapping),
+            // rustc and the linkers do not break lines by their width.
+            _ => None,
+        };
         for line in data.split_off(range.start).split_inclusive(|byte| *byte == b'\n') {
             data.extend(if line.starts_with(b"#") {
                 line.to_vec()

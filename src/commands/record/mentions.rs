@@ -74,6 +74,9 @@ pub(crate) fn find(
     let (mut found, mut for_replay) = (BTreeSet::new(), BTreeSet::new());
     if !is_message(question, printed) {
         for_replay.extend(printed_locations.iter().copied().map(Input::location));
+        if produced.iter().chain(written).any(|text| locations::climbs_to_root(text, dirs)) {
+            for_replay.insert(Input::location(Location::Workspace));
+        }
     }
     if !question.is_compiler() {
         let levels =

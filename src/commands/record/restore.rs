@@ -129,7 +129,7 @@ impl<'a> Plan<'a> {
                 plan.untouched.push(path);
             }
         }
-        match plan.without_parent_dir() {
+        match plan.without_parent_dir().or_else(|| plan.unemptied_dir()) {
             Some(change) => Err(Unreplayable::Changed(name_of(change))),
             None => Ok(plan),
         }
@@ -232,6 +232,20 @@ impl<'a> Plan<'a> {
             let _ = opened.set_modified(time);
             last = if file.is_dated { last } else { Some((file.modified, time)) };
         }
+    }
+
+    /// A directory to be removed in which something would remain, such as an ignored file.
+    fn unemptied_dir(&self) -> Option<&'a Change> {
+        let is_removed =
+            |path: &Path| self.pending.get(path).is_some_and(|it| it.entry == Entry::Removed);
+        let remains = |path: &Path, change: &Change| {
+            !matches!(change.entry, Entry::Directory { .. })
+                && !path.is_symlink()
+                && path
+                    .read_dir()
+                    .is_ok_and(|it| it.flatten().any(|entry| !is_removed(&entry.path())))
+        };
+        self.pending.iter().find(|(path, change)| remains(path, change)).map(|(_, change)| *change)
     }
 
     /// A path to be created whose parent is no directory once all changes are applied. That may

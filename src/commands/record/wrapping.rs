@@ -18,13 +18,13 @@ const GCC_COLUMNS: usize = 72;
 const CLANG_COLUMNS: usize = 73;
 
 impl Wrapping {
-    /// The wrapping of this compiler, if that explains the line breaks of the file that it wrote.
-    pub(crate) fn of(compiler: &Path, file: &[u8]) -> Option<Self> {
+    /// The wrapping of this compiler.
+    pub(crate) fn of(compiler: &Path) -> Option<Self> {
         let known = [(Self::Clang, "CCC_OVERRIDE_OPTIONS"), (Self::Gcc, "COLLECT_GCC_OPTIONS")];
         let (wrapping, _) = known
             .into_iter()
             .find(|(_, text)| signatures::has_any(compiler, &[(*text).to_owned()]))?;
-        (wrapping.apply(file)? == file).then_some(wrapping)
+        Some(wrapping)
     }
 
     /// Wraps the first rule of a file anew. `None` if that has no colon, or a name with an escape.

@@ -262,7 +262,8 @@ impl Watcher<'_> {
         // the result of the command must not be cached.
         if moves_dir && self.rules.is_disposable(from) && self.rules.is_disposable(to) {
             self.moved_dirs.insert(from.to_owned());
-        } else if moves_dir && !self.is_changed(from) && self.kind(from) != PathKind::Ignored {
+        } else if moves_dir && !self.is_own_directory(from) && self.kind(from) != PathKind::Ignored
+        {
             self.mark_unrecordable(Unrecordable::MovedDirectory(from.to_owned()));
         }
         self.invalidate_non_symlinks(to);
@@ -278,6 +279,11 @@ impl Watcher<'_> {
         }
         self.mark_changed(to);
         true
+    }
+
+    /// Whether the command has put all into a directory that is in it. A `chmod` is not enough.
+    fn is_own_directory(&self, dir: &Path) -> bool {
+        self.is_new(dir) || self.writers.contains_key(dir) || self.moved_dirs.contains(dir)
     }
 
     /// Notes the new names of what is in a directory that is about to be moved.
@@ -366,12 +372,15 @@ impl Watcher<'_> {
         }
     }
 
-    /// Like [`Self::track_access`], but skips temporary directories and a tool's own cache, where
+    /// Like [`Self::track_access`], but not in temporary directories and a tool's own cache, where
     /// commands pick arbitrary unused names.
     fn track_if_ordinary(&mut self, path: &Path, exposure: Exposure) {
         match self.kind(path) {
             PathKind::Ordinary => self.track_access(path, exposure),
             PathKind::Cache(_) => self.note_guest(path, exposure),
+            PathKind::Temporary if !self.is_changed(path) => {
+                self.taken_temporary.insert(path.to_owned());
+            }
             PathKind::Temporary | PathKind::Ignored => {}
         }
     }

@@ -51,6 +51,11 @@ impl Output {
         self.len <= MAX_OUTPUT_BYTES
     }
 
+    /// Whether anything went to standard output, as all does where both streams are one.
+    pub(super) fn has_stdout(&self) -> bool {
+        self.chunks.iter().any(|(channel, _)| *channel == Channel::Stdout)
+    }
+
     pub(super) fn lines(&self) -> impl Iterator<Item = &[u8]> {
         self.chunks.iter().flat_map(|(_, bytes)| bytes.split_inclusive(|byte| *byte == b'\n'))
     }

@@ -123,10 +123,9 @@ impl Watcher<'_> {
                 self.walked_git_dirs.insert(path.to_owned());
                 true
             }
-            // A walk examines only what it has found in a listing.
+            // A walk examines only what it has found in a listing. `.git` itself is a probe.
             (GitUse::Walked, Access::Stat | Access::LinkStat | Access::ReadLink) => {
-                let is_walked = |dir| dir == workspace || self.walked_git_dirs.contains(dir);
-                path.parent().is_some_and(is_walked) && exists(path)
+                path.parent().is_some_and(|dir| self.walked_git_dirs.contains(dir)) && exists(path)
             }
             (GitUse::Walked, _) => false,
         }

@@ -18,6 +18,7 @@ use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
 use crate::commands::key::question::Question;
+use crate::commands::key::texts::is_in_venv;
 use crate::commands::workspace::environment::Environment;
 use crate::memo::state::BaseDirs;
 use crate::observe::{Process, Program};
@@ -369,6 +370,11 @@ impl<'a> Processes<'a> {
                 parent.compiles && profile.parts.iter().all(|it| it.never.is_some());
             is_vouched_for || profile.identifies(&program.executable)
         });
+        if is_own_script(program, self.dirs) {
+            profiles.retain(|(profile, _)| {
+                !(profile.overwrites_outputs && any_matches(&profile.programs, name))
+            });
+        }
         traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
         traits.is_captured = parent.is_captured || self.capture.on_program(program, &profiles);
         for (profile, own_args) in profiles {
@@ -416,4 +422,14 @@ impl<'a> Processes<'a> {
         });
         id
     }
+}
+
+/// Whether a program is a script of the project. One called `./go` or `./make` is not that tool.
+fn is_own_script(program: &Program, dirs: &BaseDirs) -> bool {
+    let is_own = |path: &Path| {
+        path.starts_with(&dirs.workspace) && !path.iter().any(|name| name == "node_modules")
+    };
+    is_own(&program.path)
+        && program.path.canonicalize().is_ok_and(|it| it != program.executable && is_own(&it))
+        && !is_in_venv(&program.path)
 }

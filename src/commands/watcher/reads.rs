@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::bytecode::{self, Bytecode};
 use super::processes::Use;
 use super::versions::{self, Version};
 use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
@@ -14,7 +13,7 @@ use crate::commands::key::input::{self, Input, Kind};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::commands::workspace::rules::PathKind;
 use crate::memo::state;
-use crate::observe::{Access, EventSink};
+use crate::observe::Access;
 
 /// A file that is only examined with `stat` is hashed all the same, because a program may go by its
 /// time. Beyond this many bytes in a run, the time itself is the input.
@@ -116,7 +115,14 @@ impl Watcher<'_> {
             self.replay_inputs
                 .extend([Input::new(Kind::Variable, "TERM").now(&self.question.dirs)]);
         }
+        // CMake looks for packages beside each directory of the `PATH`.
+        if name == b"CMakeLists.txt"
+            && self.processes.traits().profiles.iter().any(|profile| profile.compares_times)
+        {
+            self.add_other_input(Input::new(Kind::Variable, "PATH"));
+        }
         self.track_access(path, Exposure::Content);
+        self.track_bytecode(path);
     }
 
     /// Makes `path` a candidate input, unless it is ignored, in a tool cache, or already changed by
@@ -252,25 +258,18 @@ impl Watcher<'_> {
         if contents == Contents::Built {
             self.note_look(path, exposure);
         }
-        match contents {
-            _ if self.is_changed(path) => {}
-            Contents::Built => self.track_derived(path, true, exposure),
-            // Installed packages are not edited within the second of their compilation.
-            Contents::PythonBytecode
-                if exposure == Exposure::Content && !self.rules.is_installed(path) =>
-            {
-                let source = match bytecode::examine(path) {
-                    Bytecode::NotTrusted => return,
-                    Bytecode::Current(source) => source,
-                    Bytecode::InDoubt(source) => {
-                        self.doubted_bytecode.get_or_insert_with(|| path.to_owned());
-                        source
-                    }
-                };
-                self.note_skipped_source(&source);
-                self.on_access(&source, Access::Read);
-            }
-            Contents::PythonBytecode | Contents::Validated => {}
+        if self.is_changed(path) {
+            return;
+        }
+        if contents == Contents::Built {
+            self.track_derived(path, true, exposure);
+        }
+        // With an option such as `--rerun-failed`, this file chooses the tests.
+        if exposure == Exposure::Content
+            && self.processes.always_runs.is_some()
+            && self.question.project.profiles().describes_last_run(path)
+        {
+            self.add_other_input(Input::at(Kind::State, path, &self.question.dirs));
         }
     }
 
@@ -336,9 +335,13 @@ impl Watcher<'_> {
         }
         let traits = self.processes.traits();
         let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);
-        // Only checks and build tools are trusted to pass over a cache.
-        let is_check = self.question.is_check || self.is_in_check();
-        let tells_caches = !(is_check || is_lenient || self.processes.tool().is_some());
+        // Only build tools, runners and tests are trusted to pass over a cache. A check may also
+        // start a program such as `grep -r`, which does not.
+        let runs_tests = traits.profiles.iter().any(|it| it.interprets || !it.checks.is_empty())
+            || self.processes.units[self.processes.unit()].is_test
+            || self.question.is_implicit();
+        let is_trusted = self.is_in_check() && runs_tests || self.processes.tool().is_some();
+        let tells_caches = !(is_trusted || is_lenient);
         if let Some(listed) = self.listed.get_mut(dir) {
             listed.tells_caches |= tells_caches;
             listed.is_lenient &= is_lenient;

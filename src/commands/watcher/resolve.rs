@@ -8,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use super::{Exposure, Watcher};
 use crate::commands::key::input::Input;
 use crate::commands::key::locations::Location;
+use crate::observe::{EventSink, Untracked};
 
 /// Linux's limit on symlinks followed in one path.
 const MAX_SYMLINKS: usize = 40;
@@ -30,7 +31,8 @@ impl Watcher<'_> {
         };
         // `rest` is a stack with the next component on top.
         let (mut resolved, mut rest, mut symlink_count) = (PathBuf::from("/"), parts(path), 0);
-        let mut has_gone_up = false;
+        // Whether a `..` or a symlink outside the workspace has been followed.
+        let mut has_turned = false;
         while let Some(part) = rest.pop() {
             match Path::new(&part).components().next() {
                 Some(Component::RootDir) => resolved = PathBuf::from("/"),
@@ -41,12 +43,12 @@ impl Watcher<'_> {
                         return None;
                     }
                     resolved.pop();
-                    has_gone_up = true;
+                    has_turned = true;
                 }
                 Some(Component::Normal(name)) => {
                     resolved.push(name);
                     self.enters_workspace_by_name |=
-                        has_gone_up && resolved == self.question.dirs.workspace;
+                        has_turned && resolved == self.question.dirs.workspace;
                 }
                 _ => {}
             }
@@ -60,12 +62,20 @@ impl Watcher<'_> {
                 if symlink_count > MAX_SYMLINKS {
                     return None;
                 }
+                // This would be the directory of evalmesh, and not of the process.
+                if resolved.starts_with("/proc") && resolved.ends_with("cwd") {
+                    self.on_untracked(Untracked::Unreadable);
+                }
                 self.track_access(&resolved, Exposure::Content);
                 let workspace = &self.question.dirs.workspace;
                 let leads_in = !resolved.starts_with(workspace)
                     && resolved.with_file_name(&target).starts_with(workspace);
                 self.enters_workspace_by_name |=
                     (leads_in || target.starts_with(workspace)) && !self.is_changed(&resolved);
+                // A shell checks its `PWD`, which leads to its own checkout in any case.
+                has_turned |= !resolved.starts_with(workspace)
+                    && self.question.variable("PWD").is_none_or(|it| path != it)
+                    && !self.is_changed(&resolved);
                 // The system's link leads to this home directory for every user.
                 let dirs = &self.question.dirs;
                 if Location::of(&resolved, dirs).is_none()

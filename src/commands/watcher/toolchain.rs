@@ -42,7 +42,9 @@ impl Watcher<'_> {
     /// Whether a compiler has printed nothing that a terminal lays out.
     pub(super) fn has_only_notices(&self, output: &Output) -> bool {
         let reads = self.question.part.as_ref().and_then(|part| part.rule.reads.as_ref());
-        reads.is_some_and(|reads| output.lines().all(|line| any_matches(&reads.notices, line)))
+        // Notices belong on stderr, so those of merged streams do not serve separate ones.
+        !output.has_stdout()
+            && reads.is_some_and(|it| output.lines().all(|line| any_matches(&it.notices, line)))
     }
 
     /// What a replay depends on of the terminal, and of the variables that the key lacks.

@@ -198,9 +198,15 @@ impl<'a> Rules<'a> {
         if path.starts_with(self.workspace()) {
             let patterns = self.caches.iter().flat_map(|(_, cache)| &cache.paths);
             let mut nested = patterns.filter_map(|it| it.strip_prefix("**/")?.rsplit_once('/'));
-            return nested.any(|(parent, name)| {
-                path.ends_with(parent) && matches!(self.kind(&path.join(name)), PathKind::Cache(_))
-            });
+            let is_cache = |path: &Path| matches!(self.kind(path), PathKind::Cache(_));
+            let has_only_caches = || {
+                let mut entries = path.read_dir().into_iter().flatten().flatten().peekable();
+                entries.peek().is_some() && entries.all(|entry| is_cache(&entry.path()))
+            };
+            // `node_modules` is also there for its packages.
+            return nested
+                .any(|(parent, name)| path.ends_with(parent) && is_cache(&path.join(name)))
+                && (!self.is_installed(path) || has_only_caches());
         }
         let caches = self.caches.iter().map(|(place, _)| place);
         let mut places = caches.chain(&self.ignored).chain(&self.downloads);

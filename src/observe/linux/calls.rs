@@ -370,7 +370,8 @@ const ACCESSES: &[Row] = &[
     always(recent::LISTXATTRAT, Syscall::AttributesAt { flags: 2, path: at(0) }),
     always(recent::FILE_GETATTR, Syscall::StatAt { flags: 4, path: at(0) }),
     always(libc::SYS_name_to_handle_at, Syscall::Access(Access::Stat, at(0))),
-    always(libc::SYS_inotify_add_watch, Syscall::Access(Access::Stat, path(1))),
+    // A watch tells of new entries.
+    always(libc::SYS_inotify_add_watch, Syscall::Access(Access::List, path(1))),
 ];
 
 /// Calls that create, remove, move or modify a file or directory.
@@ -452,6 +453,14 @@ const EXTERNAL: &[Row] = &[
     always(libc::SYS_pidfd_open, Syscall::Process { pid: 0 }),
     always(libc::SYS_process_vm_readv, Syscall::Process { pid: 0 }),
     always(libc::SYS_process_vm_writev, Syscall::Process { pid: 0 }),
+    // Zero is the caller.
+    (libc::SYS_getpgid, When::NonZero(0), Syscall::Process { pid: 0 }),
+    (libc::SYS_getsid, When::NonZero(0), Syscall::Process { pid: 0 }),
+    (libc::SYS_prlimit64, When::NonZero(0), Syscall::Process { pid: 0 }),
+    (libc::SYS_sched_setaffinity, When::NonZero(0), Syscall::Process { pid: 0 }),
+    (libc::SYS_sched_setscheduler, When::NonZero(0), Syscall::Process { pid: 0 }),
+    (libc::SYS_setpriority, When::NonZero(1), Syscall::Process { pid: 1 }),
+    (libc::SYS_ioprio_set, When::NonZero(1), Syscall::Process { pid: 1 }),
     (libc::SYS_ptrace, When::OneOf(0, ATTACH), Syscall::Trace),
     (
         libc::SYS_ioctl,

@@ -365,7 +365,10 @@ impl Observer {
             Target::Untracked(what) => sink.on_untracked(what),
             Target::ProcessorInfo if is_opened => sink.on_processor_info(),
             Target::KernelSetting(name) if how == Access::Read => sink.on_kernel_setting(&name),
-            Target::Harmless | Target::ProcessorInfo | Target::KernelSetting(_) => {}
+            Target::Harmless
+            | Target::ProcessorInfo
+            | Target::KernelSetting(_)
+            | Target::SystemFile => {}
         }
     }
 

@@ -80,6 +80,8 @@ pub(super) enum Target {
     ProcessorInfo,
     /// A path below `/proc/sys`, relative to that.
     KernelSetting(String),
+    /// A path below `/sys`. What it holds is not tracked, but a write has an effect.
+    SystemFile,
     /// Something that is assumed not to affect the result, such as `/dev/null` or `/proc/meminfo`.
     Harmless,
     /// Something whose use keeps the command's result from being cached.
@@ -92,9 +94,11 @@ impl Target {
     pub(super) fn path_or_report(self, sink: &mut dyn EventSink) -> Option<PathBuf> {
         match self {
             Self::File(path) => return Some(path),
-            Self::Device(_) => sink.on_untracked(Untracked::Device),
+            Self::Device(_) | Self::KernelSetting(_) | Self::SystemFile => {
+                sink.on_untracked(Untracked::Device);
+            }
             Self::Untracked(what) => sink.on_untracked(what),
-            Self::Harmless | Self::ProcRoot | Self::ProcessorInfo | Self::KernelSetting(_) => {}
+            Self::Harmless | Self::ProcRoot | Self::ProcessorInfo => {}
         }
         None
     }
@@ -136,7 +140,7 @@ pub(super) fn classify(
                 (name, _) => return classify_device(name).unwrap_or(Target::Device(path)),
             },
             b"proc" => classify_proc(rest, pid, tree, inherited),
-            b"sys" => return Target::Harmless, // system information
+            b"sys" => return Target::SystemFile,
             _ => return Target::File(path),
         };
         match next {

@@ -5,6 +5,7 @@ test sees what its parts do.
 """
 
 from .adopted import Adopted
+from .beside import Beside
 from .directories import Directories
 from .flags import Flags
 from .forgiven import Forgiven
@@ -22,13 +23,14 @@ from .scripts import Scripts
 from .sources import Sources
 from .target import Target
 from .times import Times
+from .unseen import Unseen
 from .variables import Variables
 from .warm import WarmBuilds
 from .ways import Ways
 from .writers import Writers
 
 __all__ = [
-    "Adopted", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Kept", "Moments",
+    "Adopted", "Beside", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Kept", "Moments",
     "Neighbors", "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Sources",
-    "Target", "Times", "Variables", "WarmBuilds", "Ways", "Writers",
+    "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
 ]

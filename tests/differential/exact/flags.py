@@ -188,3 +188,21 @@ return write(open(words[2], O_WRONLY | O_CREAT | O_EXCL, 0644), "exported", 8) !
         self.prepare("rm all.*; sleep 1.1")
         self.passes("./job")
         self.prepare("clang -include-pch all.pch -c a.c")
+
+    @needs("rustc")
+    def test_rustc_finds_a_second_candidate_in_a_directory_of_dependencies(self):
+        line = "rustc --crate-type=lib --emit=dep-info,link -L dependency=deps -L deps b.rs"
+        self.checkout({"a.rs": "", "b.rs": "extern crate a;", "job": sh(line)})
+        build = "rustc --crate-type=lib a.rs -Cextra-filename=-{0} -Cmetadata={0} --out-dir deps"
+        self.prepare(build.format(1))
+        self.passes("./job")
+        self.prepare(build.format(2))
+        self.assert_fails_as_bare("./job")
+
+    @needs("rustc")
+    def test_notices_of_rustc_were_recorded_on_merged_streams(self):
+        line = "rustc --crate-type=lib --emit=dep-info,metadata --error-format=json --json=artifacts"
+        self.checkout({"a.rs": "", "job": sh(f"{line} a.rs 2>&1")})
+        self.passes("./job")
+        self.write({"job": sh(f"{line} a.rs")})
+        self.assertEqual(self.passes("./job").stdout, "")

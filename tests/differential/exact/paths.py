@@ -55,6 +55,21 @@ class Paths(Case):
         done = self.check_second_checkout(files | job(line), "./job", "unit.o")
         self.assertEqual(done.cached_parts, 1, done)
 
+    @needs("clang")
+    def test_an_anonymous_namespace_for_windows_has_a_hash_of_the_path(self):
+        source = "namespace { struct A { virtual void f() {} } a; }\nvoid *get() { return &a; }\n"
+        line = "clang --target=x86_64-pc-windows-msvc -mno-incremental-linker-compatible"
+        files = {"a.cc": source} | job(f'{line} -c "$PWD/a.cc" -o a.o')
+        self.check_second_checkout(files, "./job", "a.o")
+
+    @needs("cc")
+    def test_a_dependency_file_has_an_escaped_name(self):
+        files = {"my lib/a.h": "", "b.h": "", "a.c": '#include "my lib/a.h"\n#include "b.h"\n'}
+        self.checkout(files | job('cc -MMD -c "$PWD/a.c"'), "a")
+        self.passes("./job")
+        self.checkout(files | job('cc -MMD -c "$PWD/a.c"'), "a-checkout-with-a-much-longer-name" * 2)
+        self.assert_builds_as_bare("./job", "a.d")
+
     @needs("cc")
     def test_a_source_is_reached_through_the_checkout(self):
         write(self.base, {"lib/a.c": "void f(char *); void g() { char a[] = __FILE__; f(a); }\n"})

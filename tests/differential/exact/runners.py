@@ -1,5 +1,7 @@
 """The result of a test depends on its runner's time limits, retries and fixtures."""
 
+import os
+
 from .support import RUST_DELAY, SHELL_DELAY, Case, crate, needs, sh, wait_for
 
 SLOW_CRATE = crate({
@@ -116,6 +118,11 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
 
     def test_a_nested_run_asks_for_a_fresh_answer(self):
         self.check_terms_of_a_nested_run("$RUN --fresh")
+
+    def test_a_nested_run_has_a_longer_name(self):
+        renamed = self.base / "evalmesh-linux"
+        os.link(self.env["EVALMESH"], renamed)
+        self.check_terms_of_a_nested_run(f"{renamed} run --fresh")
 
     def test_a_nested_run_limits_the_age_of_its_answer(self):
         self.check_terms_of_a_nested_run("$RUN --max-age 1s")

@@ -5,7 +5,8 @@
 //! [`Unrecordable`].
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
@@ -14,6 +15,10 @@ use crate::commands::watcher::versions::Version;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher, exists, fingerprint};
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
+use crate::memo::state;
+
+/// The permissions of a file's group and of other users.
+const FOR_OTHERS: u32 = 0o077;
 
 impl Watcher<'_> {
     /// The inputs for the paths that the command accessed.
@@ -25,16 +30,9 @@ impl Watcher<'_> {
             }
             inputs.extend(self.input_for(path, accessed));
         }
-        // The command wrote a file blindly and removed it, so it would remove one that is there.
-        for (path, changed) in
-            self.changed.iter().filter(|(_, it)| it.exposure == Exposure::Nothing)
-        {
-            if input::is_absent(changed.before) && !exists(path) && self.rules.is_restored(path) {
-                inputs
-                    .insert(Input::at(Kind::Existence, path, &self.question.dirs), changed.before);
-            }
-        }
-        inputs.extend(self.parents_of_scratch_files());
+        inputs.extend(self.places_of_blind_writes());
+        inputs.extend(self.fixed_temporary_paths());
+        inputs.extend(self.parents_of_changes());
         inputs.extend(self.ways_to_real_paths());
         Ok(inputs)
     }
@@ -71,17 +69,57 @@ impl Watcher<'_> {
         ways.into_iter().filter(is_input).map(move |dir| Input::at(Kind::Type, dir, dirs).now(dirs))
     }
 
-    /// A replay checks the directories of the files that it restores. Those in which the command
-    /// has made other files must be there too.
-    fn parents_of_scratch_files(&self) -> impl Iterator<Item = (Input, Digest)> {
-        let is_scratch = |path: &Path| match self.rules.kind(path) {
-            PathKind::Ordinary => self.rules.is_restored(path) && !exists(path),
-            PathKind::Temporary => true,
+    /// What a write depends on although the command has not examined its path.
+    fn places_of_blind_writes(&self) -> impl Iterator<Item = (Input, Digest)> {
+        let dirs = &self.question.dirs;
+        let blind = self.changed.iter().filter(|(_, it)| it.exposure == Exposure::Nothing);
+        blind.filter(|(path, _)| self.rules.is_restored(path)).filter_map(move |(path, changed)| {
+            match path.symlink_metadata() {
+                // The command has removed the file again, so it would remove one that is there.
+                Err(_) if input::is_absent(changed.before) => {
+                    Some((Input::at(Kind::Existence, path, dirs), changed.before))
+                }
+                // The next run would write through this link.
+                Ok(entry) if entry.is_symlink() => {
+                    Some((Input::at(Kind::State, path, dirs), changed.before))
+                }
+                // A replay checks this by itself, but a verdict does not.
+                Ok(entry) if entry.is_file() && !self.question.is_implicit() => {
+                    Some(Input::directory_in_the_way(path, dirs).now(dirs))
+                }
+                _ => None,
+            }
+        })
+    }
+
+    /// The temporary paths that the command has made and left, and that its next run would find.
+    fn fixed_temporary_paths(&self) -> impl Iterator<Item = (Input, Digest)> {
+        // `mkstemp`, `mkdtemp` and their like make a path private. The crate `tempfile` does not.
+        let is_fixed = |path: &&PathBuf| {
+            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+            path.symlink_metadata().is_ok_and(|it| it.mode() & FOR_OTHERS != 0)
+                && !name.starts_with(b".tmp")
+                && !is_random(path)
+                && !self.rules.is_disposable(path)
+        };
+        let fixed = self.taken_temporary.iter().filter(is_fixed);
+        fixed.map(|path| (Input::at(Kind::Existence, path, &self.question.dirs), state::absent()))
+    }
+
+    /// The directories in which the command has made or written files must be there. Those of a
+    /// compiler's or test's outputs are left to the replay, which checks them too.
+    fn parents_of_changes(&self) -> impl Iterator<Item = (Input, Digest)> {
+        let counts = |path: &Path, was_absent: bool| match self.rules.kind(path) {
+            PathKind::Ordinary if exists(path) => {
+                self.rules.is_restored(path) && !self.question.is_implicit()
+            }
+            PathKind::Ordinary => was_absent && self.rules.is_restored(path),
+            PathKind::Temporary => was_absent,
             PathKind::Cache(_) | PathKind::Ignored => false,
         };
-        let made = self.changed.iter().filter(|(_, it)| input::is_absent(it.before));
-        let parents: BTreeSet<_> = made
-            .filter(|(path, _)| is_scratch(path))
+        let changed = self.changed.iter();
+        let parents: BTreeSet<_> = changed
+            .filter(|(path, it)| counts(path, input::is_absent(it.before)))
             .filter_map(|(path, _)| path.parent())
             .collect();
         let dirs = &self.question.dirs;

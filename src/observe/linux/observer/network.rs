@@ -47,8 +47,8 @@ impl Observer {
                 self.sockets.mark_as_server();
                 self.report_owner(notification.pid, sink);
             }
-            Socket::Connect => self.check_peer(notification, args[1], args[2], sink),
-            Socket::SendTo => self.check_peer(notification, args[4], args[5], sink),
+            Socket::Connect => self.check_peer(notification, args[1], args[2], None, sink),
+            Socket::SendTo => self.check_peer(notification, args[4], args[5], Some(args[1]), sink),
             Socket::SendMessage => self.check_message(notification, args[1], sink),
             Socket::SendMessages => {
                 for index in 0..args[2].min(MAX_MESSAGES) {
@@ -65,13 +65,15 @@ impl Observer {
         header_ptr: u64,
         sink: &mut dyn EventSink,
     ) {
-        // The first two fields: `msg_name`, and `msg_namelen` with its padding.
-        let mut name = [0; 16];
-        match self.memory.read(notification.pid, header_ptr, &mut name) {
+        // The first three fields: `msg_name`, `msg_namelen` with its padding, and `msg_iov`.
+        let mut fields = [[0; 8]; 3];
+        match self.memory.read(notification.pid, header_ptr, fields.as_flattened_mut()) {
             Ok(true) => {
-                let [address_ptr, len] = [&name[..8], &name[8..]]
-                    .map(|half| u64::from_ne_bytes(half.try_into().expect("eight bytes")));
-                self.check_peer(notification, address_ptr, len, sink);
+                let [address_ptr, len, vector_ptr] = fields.map(u64::from_ne_bytes);
+                if address_ptr != 0 {
+                    let data_ptr = self.memory.read_u64(notification.pid, vector_ptr);
+                    self.check_peer(notification, address_ptr, len, data_ptr.ok().flatten(), sink);
+                }
             }
             // The pointer is not mapped, so the kernel will not send this message.
             Ok(false) => {}
@@ -80,18 +82,24 @@ impl Observer {
     }
 
     /// Reports the destination in the `sockaddr` at `address_ptr` to `sink`, unless it is one of
-    /// the command's own sockets.
+    /// the command's own sockets. `data_ptr` points to what is sent.
     fn check_peer(
         &mut self,
         notification: &Notification,
         address_ptr: u64,
         len: u64,
+        data_ptr: Option<u64>,
         sink: &mut dyn EventSink,
     ) {
         let (pid, fd) = (notification.pid, int_arg(notification.args[0]));
         match self.read_address(notification, address_ptr, len, sink) {
-            // The call names no peer, or the peer is the kernel.
-            None | Some(Address::None | Address::Netlink) => {}
+            None | Some(Address::None) => {}
+            Some(Address::Netlink) => {
+                let header = data_ptr.and_then(|it| self.memory.read_u64(pid, it).ok().flatten());
+                if header.is_some_and(changes_network) {
+                    sink.on_untracked(Untracked::Network);
+                }
+            }
             Some(Address::Internet(ip, port)) => {
                 // Register the sending socket too: its peer may respond to it.
                 self.sockets.add(pid, fd);
@@ -199,4 +207,11 @@ impl Observer {
         };
         is_mapped.then(|| Address::parse(bytes))
     }
+}
+
+/// Whether a routing message asks for more than information. `header` has its first eight bytes:
+/// the length, the type and the flags. The types come in fours, for new, delete, get and set.
+fn changes_network(header: u64) -> bool {
+    let message_type = header >> 32 & 0xffff;
+    message_type % 4 != u64::from(libc::RTM_GETLINK % 4)
 }

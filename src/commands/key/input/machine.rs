@@ -1,0 +1,82 @@
+//! The present values of the inputs of the kind `Machine`, which are told apart by their names.
+
+use std::collections::BTreeSet;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::{fs, io};
+
+use super::{
+    EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, IN_THE_WAY, INDEX, INPUT_WIDTH, KERNEL,
+    KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, OTHER_COPY, OUTPUT_FILE, OUTPUT_WIDTH, PARENT,
+    PROCESSOR, SANDBOX, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, encoded_time, entry_modified,
+    two_paths,
+};
+use crate::commands::key::locations::{self, Location};
+use crate::commands::key::{confinement, libraries, software, texts, way};
+use crate::commands::repository;
+use crate::memo::state::BaseDirs;
+
+pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
+    match name {
+        HOST_NAME => rustix::system::uname().nodename().to_bytes().to_owned(),
+        KERNEL => rustix::system::uname().release().to_bytes().to_owned(),
+        IGNORED_SIGNALS => crate::observe::ignored_signals().to_le_bytes().to_vec(),
+        OUTPUT_WIDTH => output_widths().map(u16::to_le_bytes).concat(),
+        OUTPUT_FILE => vec![fs::metadata("/dev/stdout").is_ok_and(|it| it.is_file()).into()],
+        INPUT_WIDTH => width(io::stdin().as_fd()).to_le_bytes().to_vec(),
+        WORKSPACE | WORKSPACE_BY_NAME => {
+            Location::Workspace.path(dirs).unwrap_or_default().to_owned()
+        }
+        WAY_OUT => way::out_of_workspace(dirs),
+        EXCLUSIONS => repository::exclusions(dirs),
+        INDEX => repository::index_entries(&dirs.workspace),
+        SANDBOX => confinement::of_process(),
+        HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
+        PROCESSOR => {
+            let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+            let fields = ["vendor_id", "cpu family", "model", "flags", "Features", "CPU "];
+            let lines = info.lines().filter(|line| fields.iter().any(|it| line.starts_with(it)));
+            lines.collect::<BTreeSet<_>>().into_iter().flat_map(str::bytes).collect()
+        }
+        _ if let Some(steps) = name.strip_prefix(PARENT) => {
+            let parent = dirs.workspace.ancestors().nth(steps.matches("../").count());
+            parent.map(|it| dirs.portable_name(it)).unwrap_or_default()
+        }
+        _ if let Some(name) = name.strip_prefix(MOUNT) => {
+            let path = dirs.path(name.as_bytes());
+            vec![
+                confinement::is_mounted_read_only(&path).into(),
+                confinement::is_mounted_without_exec(&path).into(),
+            ]
+        }
+        _ if let Some(name) = name.strip_prefix(IN_THE_WAY) => {
+            vec![dirs.path(name.as_bytes()).is_dir().into()]
+        }
+        _ if let Some(names) = name.strip_prefix(OTHER_COPY) => {
+            let paths = two_paths(names.as_bytes(), dirs);
+            vec![paths.is_some_and(|[near, used]| software::is_other_copy(&near, &used)).into()]
+        }
+        _ if let Some(name) = name.strip_prefix(MODIFIED) => {
+            entry_modified(&dirs.path(name.as_bytes())).map(encoded_time).unwrap_or_default()
+        }
+        _ if let Some(file) = name.strip_prefix(NAMED_PARENTS) => {
+            let text = texts::read_searched_text(&dirs.path(file.as_bytes()));
+            locations::named_parents(&text.unwrap_or_default(), dirs)
+        }
+        _ if let Some(setting) = name.strip_prefix(KERNEL_SETTING) => {
+            // The name may come from another machine, and must not lead elsewhere.
+            let path = (!setting.contains("..")).then(|| format!("/proc/sys/{setting}"));
+            path.and_then(|path| fs::read(path).ok()).unwrap_or_default()
+        }
+        _ => name.strip_prefix(libraries::INPUT_PREFIX).map(libraries::entries).unwrap_or_default(),
+    }
+}
+
+/// The [`width`] of stdout and stderr.
+pub(crate) fn output_widths() -> [u16; 2] {
+    [width(io::stdout().as_fd()), width(io::stderr().as_fd())]
+}
+
+/// The columns of a terminal, or 0 for another stream.
+fn width(stream: BorrowedFd<'_>) -> u16 {
+    rustix::termios::tcgetwinsize(stream).map_or(0, |size| size.ws_col)
+}

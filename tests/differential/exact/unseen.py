@@ -1,0 +1,193 @@
+"""A command depends on something, or changes something, for which a rule makes an exception."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+
+from .support import EVALMESH, Case, crate, needs, sh, write
+
+UNITTEST = f"{sys.executable} -m unittest"
+
+
+def unit_test(expected):
+    return {"test_one.py": f"""import unittest
+class One(unittest.TestCase):
+    def test(self): self.assertEqual(1, {expected})\n"""}
+
+
+class Unseen(Case):
+    def is_green(self, command):
+        return self.shell(f'exec "$EVALMESH" ran {command}', RUN=f"{EVALMESH} run").status == 0
+
+    def check_edit_behind_bytecode(self, settings, **variables):
+        self.checkout(unit_test(1) | settings)
+        # Bytecode that is no newer than its source is in doubt, which would hide the fault.
+        self.prepare(f"sleep 0.05; {UNITTEST}", **variables)
+        self.passes(UNITTEST, **variables)
+        self.assertTrue(self.passes(UNITTEST, **variables).is_replayed)
+        self.write(unit_test(22))
+        self.assert_fails_as_bare(UNITTEST, **variables)
+
+    def test_bytecode_has_a_prefix(self):
+        self.check_edit_behind_bytecode({}, PYTHONPYCACHEPREFIX=f"{self.base}/bytecode")
+
+    def test_bytecode_is_ignored(self):
+        self.check_edit_behind_bytecode({"evalmesh.toml": 'ignore = ["*.pyc"]\n'})
+
+    def test_a_temporary_directory_has_a_fixed_name(self):
+        temporary = self.enterContext(tempfile.TemporaryDirectory())
+        self.checkout({"Makefile": f"test:\n\tmkdir {temporary}/stage\n"})
+        self.passes("make test")
+        self.assertFalse(self.is_green("make test"))
+        self.assert_fails_as_bare("make test")
+
+    def test_a_check_leaves_a_temporary_directory_with_a_random_name(self):
+        temporary = self.enterContext(tempfile.TemporaryDirectory())
+        self.checkout({"Makefile": f"test:\n\t@mktemp -d {temporary}/XXX >/dev/null\n"})
+        self.passes("make test")
+        self.assertTrue(self.passes("make test").is_replayed)
+
+    def test_a_report_can_no_longer_be_written(self):
+        self.checkout({"job": sh("echo ok > reports/result"), "reports/result": ""})
+        self.passes("./job")
+        for change, is_green in [("rm reports/result", True), ("mkdir reports/result", False),
+                                 ("rm -r reports", False)]:
+            self.prepare(change)
+            self.assertEqual(self.is_green("./job"), is_green, change)
+
+    def test_a_written_file_is_replaced_by_a_link(self):
+        self.checkout({"real": "old\n", "job": sh("echo new > current", "ln -sf real current")})
+        self.passes("./job")
+        self.passes("./job")
+        self.assertEqual(self.read("real"), "new\n")
+
+    @needs("node")
+    def test_a_check_needs_node_modules(self):
+        self.checkout({"ask.js": "require('fs').accessSync('node_modules')",
+                       "node_modules/lib/index.js": ""})
+        self.passes("node --test ask.js")
+        self.prepare("mv node_modules ../moved")
+        self.assert_fails_as_bare("node --test ask.js")
+
+    @needs("node")
+    def test_a_script_asks_node_for_the_type_of_git(self):
+        self.checkout({"ask.js": "console.log(require('fs').statSync('.git').isFile())"})
+        self.passes("node ask.js")
+        self.prepare("git init --quiet --separate-git-dir ../repository")
+        self.assertEqual(self.passes("node ask.js").stdout, "true\n")
+
+    def test_a_check_searches_the_cache_of_python(self):
+        recipe = f"check:\n\t{sys.executable} -B module.py\n\t! grep -r -l __nam[e]__ lib\n"
+        self.checkout({"module.py": "", "lib/other.py": "", "Makefile": recipe})
+        self.passes("make check")
+        self.write({"lib/__pycache__/other.pyc": "__name__"})
+        self.assert_fails_as_bare("make check")
+
+    def test_a_removed_directory_holds_an_ignored_file(self):
+        self.checkout({"evalmesh.toml": 'ignore = ["*.log"]\n'})
+        for _ in range(2):
+            self.write({"build/app": "", "build/app.log": ""})
+            self.passes("rm -r build")
+            self.assertFalse((self.here / "build").exists())
+
+    def test_an_old_directory_is_moved_after_chmod(self):
+        self.checkout({"job": sh("chmod 755 stage", "mv stage dist")})
+        for text in ["one", "two"]:
+            self.prepare("rm -rf dist")
+            self.write({"stage/file": text})
+            self.passes("./job")
+            self.assertEqual(self.read("dist/file"), text)
+
+    def test_a_script_has_the_name_of_a_tool(self):
+        for name in ["go", "make"]:
+            self.checkout({name: sh("[ ! -f out ] && echo made > out")}, f"for-{name}")
+            self.passes(f"./{name} build")
+            self.assert_fails_as_bare(f"./{name} build")
+
+    def test_rm_in_a_recipe_reports_a_missing_file(self):
+        self.checkout({"Makefile": "all:\n\t-rm out\n\techo ok > out\n"})
+        self.assertIn("cannot remove", self.passes("make").stderr)
+        self.assertNotIn("cannot remove", self.passes("make").stderr)
+
+    @needs("cmake")
+    def test_cmake_finds_a_package_beside_the_path(self):
+        write(self.base, {"env/lib/cmake/Foo/FooConfig.cmake": "", "env/bin/unused": ""})
+        self.checkout({"CMakeLists.txt": """cmake_minimum_required(VERSION 3.16)
+project(app NONE)\nfind_package(Foo QUIET)\nmessage(STATUS "found: ${Foo_FOUND}")\n"""})
+        path = os.path.dirname(shutil.which("cmake")) + os.pathsep + os.defpath
+        for _ in range(3):
+            done = self.passes("cmake -B build", PATH=path)
+        self.assertTrue(done.is_replayed, done)
+        done = self.passes("cmake -B build", PATH=f"{self.base}/env/bin:{path}")
+        self.assertIn("found: 1", done.stdout)
+
+    @needs("cmake", "ctest")
+    def test_the_list_of_failed_tests_has_changed(self):
+        self.checkout({"two": "", "CMakeLists.txt": """cmake_minimum_required(VERSION 3.16)
+project(app NONE)\nenable_testing()
+add_test(one test -f ../one)\nadd_test(two test -f ../two)\n"""})
+        self.prepare("cmake -B build && ! ctest --test-dir build && mv two one")
+        self.passes("ctest --test-dir build --rerun-failed")
+        self.prepare("! ctest --test-dir build")
+        self.assertFalse(self.is_green("ctest --test-dir build --rerun-failed"))
+
+    @needs("root", "unshare", "ip")
+    def test_settings_of_the_kernel_are_changed(self):
+        self.checkout({})
+        setting = "/proc/sys/net/ipv4/ip_default_ttl"
+        for change, show in [(f"sh -c 'echo %s > {setting}'", f"cat {setting}"),
+                             ("ip link set lo txqueuelen %s", "ip link show lo")]:
+            once = f'{change % 77}; "$EVALMESH" run {change % 99}'
+            self.write({"job": sh(once, once, show)})
+            self.assertRegex(self.prepare("unshare --net ./job"), r"\b99\b")
+
+    def test_another_process_gets_a_priority(self):
+        self.checkout({})
+        with subprocess.Popen(["sleep", "100"]) as other:
+            try:
+                change = f"import os; os.setpriority(os.PRIO_PROCESS, {other.pid}, 19)"
+                for _ in range(2):
+                    self.assertFalse(self.passes(f"{sys.executable} -c '{change}'").is_replayed)
+                self.assertEqual(os.getpriority(os.PRIO_PROCESS, other.pid), 19)
+            finally:
+                other.kill()
+
+    def test_binary_output_depends_on_whether_it_can_seek(self):
+        self.checkout({"pack.py": "import sys; print('\\0', sys.stdout.seekable())"})
+        self.passes(f"{sys.executable} pack.py")
+        self.passes(f"{sys.executable} pack.py > ../packed")
+        self.assertEqual((self.base / "packed").read_text(), "\0 True\n")
+
+    def test_a_relative_link_leads_to_the_system(self):
+        for name in ["first", "deeper/second"]:
+            self.checkout({}, name)
+            self.passes("ln -sr /usr/bin/env tool")
+            self.assertTrue((self.here / "tool").exists())
+
+    def test_a_link_leads_to_the_directory_of_its_reader(self):
+        self.checkout({"job": sh("cd data", "cat ../here/title")})
+        self.prepare("ln -s /proc/self/cwd here")
+        for text in ["one", "two"]:
+            self.write({"data/title": text})
+            self.assertEqual(self.passes("./job").stdout, text)
+
+    @needs("cargo")
+    def test_a_macro_keeps_a_file_in_a_directory_with_the_name_of_its_crate(self):
+        package = '[package]\nname = "{}"\nversion = "1.0.0"\nedition = "2021"\n'
+        self.checkout(crate({
+            "src/lib.rs": "",
+            "make/Cargo.toml": package.format("make") + "[lib]\nproc-macro = true\n",
+            "make/src/lib.rs": """use proc_macro::TokenStream;
+#[proc_macro] pub fn settings(none: TokenStream) -> TokenStream {
+if !std::path::Path::new("user/ini").exists() { std::fs::write("user/ini", "new").unwrap() } none }
+""",
+            "user/Cargo.toml": package.format("user") + '[dependencies]\nmake.path = "../make"\n',
+            "user/src/lib.rs": "make::settings!();",
+        }, '[dependencies]\nuser.path = "user"\n'))
+        self.passes("cargo build --release")
+        self.write({"user/ini": "edited"})
+        self.prepare("rm -r target")
+        self.passes("cargo build --release")
+        self.assertEqual(self.read("user/ini"), "edited")
