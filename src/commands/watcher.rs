@@ -60,14 +60,14 @@ use self::leftovers::Leftovers;
 use self::locking::Locking;
 use self::output::Output;
 use self::precompiled::Precompiled;
-use self::processes::{Processes, UnitId, Use};
+use self::processes::{Processes, UnitId};
 use self::test_file::OfTestFile;
 use self::toolchain::Toolchain;
 use self::versions::Version;
 use self::warnings::Warnings;
 use super::config::profile::Profile;
 use super::key::input;
-use super::key::input::{INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
+use super::key::input::{INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH};
 use super::key::locations::Location;
 use super::key::question::Question;
 use super::key::search_path::Searches;
@@ -126,6 +126,7 @@ pub(super) struct Watcher<'a> {
     adopted_updates: Vec<Input>,
     /// Asked at most once, after the command has exited.
     files_by_git: OnceCell<Option<HashMap<PathBuf, bool>>>,
+    has_untracked_cache: OnceCell<bool>,
     former_texts: FormerTexts,
     of_test_file: OfTestFile,
     searches: Searches,
@@ -189,9 +190,6 @@ pub(super) struct Watcher<'a> {
     /// The files that tell later runs how its cached parts have ended.
     last_run_files: BTreeSet<PathBuf>,
     stopwatch: Stopwatch,
-    /// Whether it followed a symlink to an absolute path in the workspace, or a path such as
-    /// `../app` back into it. In a copy of the workspace, these still lead to the original.
-    enters_workspace_by_name: bool,
     /// See [`Self::note_trigger`].
     triggers: Inputs,
     stat: LastStat,
@@ -258,6 +256,8 @@ struct ChangedPath {
     exposure: Exposure,
     /// Its type then, as in a [`ListedEntry`].
     letter: u8,
+    /// Whether the first change has opened it for writing, which follows a symlink.
+    was_opened: bool,
 }
 
 /// An existing file in a build tool's cache, or one whose time a build tool asked for.
@@ -276,8 +276,11 @@ impl EventSink for Watcher<'_> {
         self.processes.add(&process);
         let Some(program) = process.program else { return };
         self.handled_accesses.clear();
-        self.enters_workspace_by_name |= self.processes.traits().compiles
-            && compile::searches_parent(&program.args, &program.env, &self.question.dirs);
+        if self.processes.traits().compiles
+            && compile::searches_parent(&program.args, &program.env, &self.question.dirs)
+        {
+            self.track_workspace_name();
+        }
         for profile in &self.processes.traits().profiles {
             self.locking.on_program(profile, &program);
             self.warnings.on_program(profile, &program);
@@ -307,8 +310,9 @@ impl EventSink for Watcher<'_> {
 
     fn on_detour(&mut self, turn: &Path, path: &Path) {
         let workspace = &self.question.dirs.workspace;
-        self.enters_workspace_by_name |=
-            !turn.starts_with(workspace) && path.starts_with(workspace);
+        if !turn.starts_with(workspace) && path.starts_with(workspace) {
+            self.track_workspace_name();
+        }
     }
 
     fn on_absolute_directory(&mut self, path: &Path) {
@@ -447,6 +451,7 @@ impl<'a> Watcher<'a> {
             timed: FastSet::default(),
             adopted_updates: Vec::new(),
             files_by_git: OnceCell::new(),
+            has_untracked_cache: OnceCell::new(),
             former_texts: FormerTexts::default(),
             of_test_file: OfTestFile::default(),
             searches: Searches::new(),
@@ -482,7 +487,6 @@ impl<'a> Watcher<'a> {
             tool_variables: BTreeSet::new(),
             last_run_files: BTreeSet::new(),
             stopwatch: Stopwatch::start(),
-            enters_workspace_by_name: false,
             triggers: Inputs::new(),
             stat: LastStat::default(),
             non_symlinks: FastSet::default(),
@@ -536,15 +540,6 @@ impl<'a> Watcher<'a> {
     /// Keeps only the first reason, because later ones are often its consequences.
     pub(super) fn mark_unrecordable(&mut self, reason: Unrecordable) {
         self.unrecordable.get_or_insert(reason);
-    }
-
-    fn track_processor(&mut self) {
-        self.processes.add_use(|| Use::Processor);
-        self.add_other_input(Input::new(Kind::Machine, PROCESSOR));
-    }
-
-    fn add_other_input(&mut self, input: Input) {
-        self.other_inputs.entry(input).or_insert_with_key(|it| it.fingerprint(&self.question.dirs));
     }
 
     /// Whether the command has changed or made what is at this path.

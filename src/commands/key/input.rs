@@ -99,7 +99,7 @@ pub(crate) const NAMED_PARENTS: &str = "what applies to this folder in ";
 /// Followed by a name such as `../sdk`, and the portable name of installed software.
 const OTHER_COPY: &str = "whether other software is at ";
 /// Followed by a portable name.
-const IN_THE_WAY: &str = "whether a directory is at ";
+const ENTRY_TYPE: &str = "whether a directory or a broken link is at ";
 /// Stands between two paths, neither of which can have two slashes in a row.
 const PATH_SEPARATOR: &[u8] = b" // ";
 pub(crate) const OUTPUT_WIDTH: &str = "the width of the terminal";
@@ -149,9 +149,10 @@ impl Input {
         Some(Self::new(Kind::Machine, [OTHER_COPY.as_bytes(), &names].concat()))
     }
 
-    /// The input for whether a directory keeps a file from being written.
-    pub(crate) fn directory_in_the_way(path: &Path, dirs: &BaseDirs) -> Self {
-        Self::new(Kind::Machine, [IN_THE_WAY.as_bytes(), &dirs.portable_name(path)].concat())
+    /// The input for what decides whether a file can be written at a path, or in it. Unlike
+    /// [`Kind::Type`], it is the same with a file and without one.
+    pub(crate) fn entry_type(path: &Path, dirs: &BaseDirs) -> Self {
+        Self::new(Kind::Machine, [ENTRY_TYPE.as_bytes(), &dirs.portable_name(path)].concat())
     }
 
     /// The reverse of [`Self::location`].

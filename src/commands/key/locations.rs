@@ -222,7 +222,10 @@ pub(crate) fn climbs_to_root(text: &[u8], dirs: &BaseDirs) -> bool {
             rest = after;
         }
         let len = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
-        len > 0 && Path::new("/").join(OsStr::from_bytes(&rest[..len])).is_dir()
+        // Compilers name their own files as in `/usr/lib/gcc/../../lib`.
+        text[..at].last() != Some(&b'/')
+            && len > 0
+            && Path::new("/").join(OsStr::from_bytes(&rest[..len])).is_dir()
     })
 }
 

@@ -74,7 +74,7 @@ pub(crate) fn find(
     let (mut found, mut for_replay) = (BTreeSet::new(), BTreeSet::new());
     if !is_message(question, printed) {
         for_replay.extend(printed_locations.iter().copied().map(Input::location));
-        if produced.iter().chain(written).any(|text| locations::climbs_to_root(text, dirs)) {
+        if produced.iter().any(|text| locations::climbs_to_root(text, dirs)) {
             for_replay.insert(Input::location(Location::Workspace));
         }
     }
@@ -108,7 +108,7 @@ pub(crate) fn find(
     }
     match &question.part {
         Some(part) if part.rule.kind == PartKind::Compiler => {
-            found.extend(reported_variables(&part.rule, observed));
+            found.extend(reported_inputs(&part.rule, observed, dirs));
             let is_printed = printed_locations.contains(&Location::Workspace);
             found.extend(linked::named_in_project(part, observed, is_printed, dirs));
         }
@@ -176,6 +176,9 @@ fn paths_in_file(text: &[u8], dirs: &BaseDirs) -> Vec<Input> {
         found.extend([Input::location(Location::Workspace), Input::new(Kind::Variable, "PWD")]);
     }
     found.extend(locations::level_of_parent_in(text, dirs).map(Input::parent));
+    if locations::climbs_to_root(text, dirs) {
+        found.push(Input::location(Location::Workspace));
+    }
     found
 }
 
@@ -194,8 +197,9 @@ fn has_word(text: &[u8], word: &[u8]) -> bool {
 }
 
 /// The variables that a compiler has asked for, whether they were set or not. rustc names them in
-/// its dependency file, as `# env-dep:NAME=VALUE` or `# env-dep:NAME`.
-fn reported_variables(rule: &PartRule, observed: &Observed) -> Vec<Input> {
+/// its dependency file, as `# env-dep:NAME=VALUE` or `# env-dep:NAME`. It also records the path of
+/// each file that it lists there as `PATH:`, even of a binary one that a macro has included.
+fn reported_inputs(rule: &PartRule, observed: &Observed, dirs: &BaseDirs) -> Vec<Input> {
     let mut files =
         observed.changes.iter().filter(|it| rule.is_dependency_file(&it.path)).peekable();
     // Without a report, code that runs within the compiler may have read any.
@@ -206,6 +210,9 @@ fn reported_variables(rule: &PartRule, observed: &Observed) -> Vec<Input> {
     for change in files {
         let text = fs::read(&change.path).unwrap_or_default();
         let lines = text.split(|byte| *byte == b'\n');
+        for source in lines.clone().filter(|line| rule.loads_macros && line.ends_with(b":")) {
+            found.extend(locations::named_in(source, dirs).into_iter().map(Input::location));
+        }
         for comment in lines.filter_map(|line| line.strip_prefix(b"#")) {
             let label = comment.split(|byte| *byte == b'=').next().unwrap_or_default();
             let name = label.rsplit(|byte| b": ".contains(byte)).next().unwrap_or_default();

@@ -66,8 +66,9 @@ impl<'a> Watcher<'a> {
                 Kind::Above | Kind::Program | Kind::Glob => self.add_other_input(input.clone()),
                 Kind::Machine if input.name == PROCESSOR => self.track_processor(),
                 Kind::Machine if input.name == input::WORKSPACE_BY_NAME => {
-                    self.enters_workspace_by_name = true;
+                    self.track_workspace_name()
                 }
+                Kind::Variable if input.name == "PATH" => self.add_other_input(input.clone()),
                 Kind::Machine
                     if input.name == input::WAY_OUT || input.name == input::EXCLUSIONS =>
                 {

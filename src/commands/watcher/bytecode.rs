@@ -26,7 +26,8 @@ enum Bytecode {
 
 impl Watcher<'_> {
     /// Examines a file that is read. Bytecode counts wherever it is, even in `ignore`.
-    pub(super) fn track_bytecode(&mut self, path: &Path) {
+    /// `named` is its path with symlinks.
+    pub(super) fn track_bytecode(&mut self, named: &Path, path: &Path) {
         if path.extension().is_none_or(|it| it != "pyc") || self.is_changed(path) {
             return;
         }
@@ -37,15 +38,17 @@ impl Watcher<'_> {
             return;
         }
         // Installed packages are not edited within the second of their compilation.
-        if self.rules.is_installed(path) || !path.is_file() {
+        if self.rules.is_installed(named) || self.rules.is_installed(path) || !path.is_file() {
             return;
         }
-        let Some(source) = possible_sources(path).into_iter().find(|it| it.is_file()) else {
+        let Some(source) = possible_sources(named).into_iter().find(|it| it.is_file()) else {
             return;
         };
         let bytecode = examine(path, &source).unwrap_or(Bytecode::NotTrusted);
         if bytecode == Bytecode::InDoubt {
             self.doubted_bytecode.get_or_insert_with(|| path.to_owned());
+            // What a job makes with it has no known origin.
+            self.processes.taint();
         }
         if bytecode != Bytecode::NotTrusted {
             self.note_skipped_source(&source);

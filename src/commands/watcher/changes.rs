@@ -107,7 +107,7 @@ impl Watcher<'_> {
             }
         }
         self.track_writer(&resolved, change);
-        self.mark_changed(&resolved);
+        self.mark_changed(&resolved, change == Change::Truncate);
     }
 
     /// Writes are not observed, and the end of the run does not show a disk that was full until the
@@ -277,7 +277,7 @@ impl Watcher<'_> {
             }
             self.moved_dirs.insert(to.to_owned());
         }
-        self.mark_changed(to);
+        self.mark_changed(to, false);
         true
     }
 
@@ -295,7 +295,7 @@ impl Watcher<'_> {
     }
 
     /// Marks a path as changed, and saves the fingerprint (hash) of its original state.
-    fn mark_changed(&mut self, path: &Path) {
+    fn mark_changed(&mut self, path: &Path, was_opened: bool) {
         self.compilers.on_change(self.processes.traits().compiler, path);
         let kind = self.kind(path);
         if matches!(kind, PathKind::Cache(_)) {
@@ -315,6 +315,14 @@ impl Watcher<'_> {
         self.builds_outside_checks |= kind == PathKind::Ordinary
             && self.processes.traits().compiler.is_some()
             && !self.rules.is_download(path);
+        // `ignore` covers the file, but not the directory that it needs.
+        if let Some(dir) = path.parent().filter(|_| kind == PathKind::Ignored)
+            && dir.starts_with(&self.question.dirs.workspace)
+            && self.kind(dir) == PathKind::Ordinary
+            && !self.is_own_change(dir)
+        {
+            self.add_other_input(Input::at(Kind::Existence, dir, &self.question.dirs));
+        }
         if kind == PathKind::Ignored || self.was_absent.contains_key(path) {
             return;
         }
@@ -327,21 +335,16 @@ impl Watcher<'_> {
             return;
         }
         let letter = letter_of(path.symlink_metadata().ok().map(|it| it.file_type()));
-        let changed = match self.accessed.get(path) {
+        let (before, exposure) = match self.accessed.get(path) {
             // The command accessed the path earlier, and it was fingerprinted then.
-            Some(it) if it.kind == Kind::State => {
-                ChangedPath { before: it.fingerprint, exposure: it.exposure, letter }
-            }
+            Some(it) if it.kind == Kind::State => (it.fingerprint, it.exposure),
             // In a tool's cache it matters only that the file existed, which saves hashing it.
             None if matches!(kind, PathKind::Cache(_)) && path.is_file() => {
-                ChangedPath { before: Digest::of(b"a file"), exposure: Exposure::Nothing, letter }
+                (Digest::of(b"a file"), Exposure::Nothing)
             }
-            known => ChangedPath {
-                before: input::of_state(path),
-                exposure: known.map_or(Exposure::Nothing, |it| it.exposure),
-                letter,
-            },
+            known => (input::of_state(path), known.map_or(Exposure::Nothing, |it| it.exposure)),
         };
+        let changed = ChangedPath { before, exposure, letter, was_opened };
         // This is the last chance to notice that another process edited what the command read.
         if self.accessed.get(path).is_some_and(|it| self.is_disturbed(path, it)) {
             self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));

@@ -175,13 +175,7 @@ impl<'a> Compilers<'a> {
 impl Calls<'_> {
     /// Searches a file that the compiler reads, if that is a source.
     fn search(&mut self, path: &Path, dirs: &BaseDirs) {
-        let Some(text) = read_text(path) else {
-            // rustc records the path of any file that a macro includes.
-            if self.rule.loads_macros && !is_library(path) {
-                self.of_sources.extend(Location::of(path, dirs));
-            }
-            return;
-        };
+        let Some(text) = read_text(path) else { return };
         let (given, paths, location) =
             (&mut self.given, &self.rule.hidden_paths, Location::of(path, dirs));
         let occurs = |word: &&String| memmem::find(&text, word.as_bytes()).is_some();
@@ -226,10 +220,4 @@ impl Calls<'_> {
         hidden.has_spelling |= given.records_paths && self.of_cwds.contains(&Location::Workspace);
         hidden.unknown = hidden.unknown.take().or_else(|| given.unknown.clone());
     }
-}
-
-/// Whether a file's name is that of compiled code, as in `libLLVM.so.21`.
-fn is_library(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.split('.').skip(1).any(|it| ["a", "o", "rlib", "rmeta", "so"].contains(&it))
 }

@@ -2,11 +2,13 @@
 
 use std::ffi::OsString;
 use std::path::Path;
+use std::rc::Rc;
 
 use super::Watcher;
+use super::processes::Use;
 use crate::commands::config::part::PartRule;
 use crate::commands::config::profile::Contents;
-use crate::commands::key::input::{Input, Kind};
+use crate::commands::key::input::{Input, Kind, PROCESSOR, WORKSPACE_BY_NAME};
 use crate::commands::key::libraries;
 use crate::commands::key::locations::Location;
 use crate::commands::watcher::compile::Given;
@@ -109,6 +111,26 @@ impl<'a> Watcher<'a> {
             unit.runs_own_code = true;
             unit.runs_built_program |= is_built && access == Access::Execute;
         }
+    }
+
+    pub(super) fn track_processor(&mut self) {
+        self.add_other_input(Input::new(Kind::Machine, PROCESSOR));
+    }
+
+    /// Notes that the workspace's own path has decided which file is used, as with `../app` or an
+    /// absolute symlink. In a copy of the workspace, these still lead to the original.
+    pub(super) fn track_workspace_name(&mut self) {
+        self.add_other_input(Input::new(Kind::Machine, WORKSPACE_BY_NAME));
+    }
+
+    /// Adds an input that is not the state of an accessed path. A condition of the machine also
+    /// counts for the files of the current job, which a later build may skip.
+    pub(super) fn add_other_input(&mut self, input: Input) {
+        let is_search_path = input.kind == Kind::Variable && input.name == "PATH";
+        if matches!(input.kind, Kind::Machine | Kind::Attributes) || is_search_path {
+            self.processes.add_use(|| Use::Other(Rc::new(input.clone())));
+        }
+        self.other_inputs.entry(input).or_insert_with_key(|it| it.fingerprint(&self.question.dirs));
     }
 
     fn track_library(&mut self, name: &str) {

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use super::processes::Use;
 use super::{Watcher, exists};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::GitUse;
@@ -70,7 +69,6 @@ impl Watcher<'_> {
             if let Err(reason) = self.check_index() {
                 self.mark_unrecordable(reason);
             }
-            self.processes.add_use(|| Use::Index);
             let index = Input::new(Kind::Machine, INDEX);
             if !self.other_inputs.contains_key(&index) {
                 // With a lock that another git has left, the refresh is skipped.
@@ -80,6 +78,15 @@ impl Watcher<'_> {
             self.add_other_input(index);
         }
         is_refresh
+    }
+
+    /// Whether git may take the entries of this directory from its index, if its time is unchanged.
+    pub(super) fn is_remembered_by_git(&self, dir: &Path) -> bool {
+        let workspace = &self.question.dirs.workspace;
+        self.processes.traits().profiles.iter().any(|it| !it.refreshes_index.is_empty())
+            && dir.strip_prefix(workspace).is_ok_and(|below| !below.starts_with(".git"))
+            && *self.has_untracked_cache.get_or_init(|| repository::has_untracked_cache(workspace))
+            && dir.is_dir()
     }
 
     /// Fails if the entries of the index are an input, and have changed.

@@ -17,8 +17,8 @@ use crate::commands::config::aliases;
 use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
+use crate::commands::key::input::Input;
 use crate::commands::key::question::Question;
-use crate::commands::key::texts::is_in_venv;
 use crate::commands::workspace::environment::Environment;
 use crate::memo::state::BaseDirs;
 use crate::observe::{Process, Program};
@@ -131,9 +131,8 @@ pub(super) enum Use {
     Path(Rc<Path>),
     Listing(Rc<Path>),
     Program(Rc<OsStr>),
-    Processor,
-    /// The entries of git's index.
-    Index,
+    /// A condition such as the kind of processor, or the entries of git's index.
+    Other(Rc<Input>),
 }
 
 struct LastChange {
@@ -370,11 +369,10 @@ impl<'a> Processes<'a> {
                 parent.compiles && profile.parts.iter().all(|it| it.never.is_some());
             is_vouched_for || profile.identifies(&program.executable)
         });
-        if is_own_script(program, self.dirs) {
-            profiles.retain(|(profile, _)| {
-                !(profile.overwrites_outputs && any_matches(&profile.programs, name))
-            });
-        }
+        profiles.retain(|(profile, own_args)| {
+            let script = args[..args.len() - own_args.len()].last();
+            !(profile.overwrites_outputs && is_own_script(program, script, profile, self.dirs))
+        });
         traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
         traits.is_captured = parent.is_captured || self.capture.on_program(program, &profiles);
         for (profile, own_args) in profiles {
@@ -424,12 +422,22 @@ impl<'a> Processes<'a> {
     }
 }
 
-/// Whether a program is a script of the project. One called `./go` or `./make` is not that tool.
-fn is_own_script(program: &Program, dirs: &BaseDirs) -> bool {
+/// Whether it is only by the name of a script of the project that a program has this profile, as
+/// with `./go` and `node make`. `operand` is the script, if an interpreter has got it.
+fn is_own_script(
+    program: &Program,
+    operand: Option<&String>,
+    profile: &Profile,
+    dirs: &BaseDirs,
+) -> bool {
     let is_own = |path: &Path| {
         path.starts_with(&dirs.workspace) && !path.iter().any(|name| name == "node_modules")
     };
+    if let Some(script) = operand {
+        return is_own(&program.cwd.as_ref().unwrap_or(&dirs.workspace).join(script));
+    }
+    let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
     is_own(&program.path)
+        && any_matches(&profile.programs, name)
         && program.path.canonicalize().is_ok_and(|it| it != program.executable && is_own(&it))
-        && !is_in_venv(&program.path)
 }

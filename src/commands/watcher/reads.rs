@@ -10,6 +10,7 @@ use crate::commands::config::aliases;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{Contents, GitUse, Targets};
 use crate::commands::key::input::{self, Input, Kind};
+use crate::commands::key::locations;
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::commands::workspace::rules::PathKind;
 use crate::memo::state;
@@ -73,10 +74,14 @@ impl Watcher<'_> {
         }
         match access {
             Access::List => self.track_listing(&resolved),
+            Access::LinkStat if self.is_remembered_by_git(&resolved) => {
+                self.track_listing(&resolved)
+            }
             Access::Attributes | Access::LinkAttributes => self.track_attributes(&resolved),
             Access::Read | Access::Execute => {
                 self.track_opening(path, &resolved, access);
                 self.track_read(&resolved);
+                self.track_bytecode(path, &resolved);
             }
             // On anything but a symlink, `readlink` fails and reveals only the file type.
             Access::ReadLink if self.stat.is_symlink(&resolved) => self.track_read(&resolved),
@@ -122,7 +127,6 @@ impl Watcher<'_> {
             self.add_other_input(Input::new(Kind::Variable, "PATH"));
         }
         self.track_access(path, Exposure::Content);
-        self.track_bytecode(path);
     }
 
     /// Makes `path` a candidate input, unless it is ignored, in a tool cache, or already changed by
@@ -145,6 +149,9 @@ impl Watcher<'_> {
                 if targets.is_none() || exposure == Exposure::Content || self.is_tool_setting(path)
                 {
                     self.processes.add_use(|| Use::Path(path.into()));
+                }
+                if locations::is_named_after_workspace(path, &self.question.dirs) {
+                    self.track_workspace_name();
                 }
                 if self.is_changed(path) {
                     return self.reject_foreign(path);
@@ -341,7 +348,7 @@ impl Watcher<'_> {
             || self.processes.units[self.processes.unit()].is_test
             || self.question.is_implicit();
         let is_trusted = self.is_in_check() && runs_tests || self.processes.tool().is_some();
-        let tells_caches = !(is_trusted || is_lenient);
+        let tells_caches = traits.is_helper || !(is_trusted || is_lenient);
         if let Some(listed) = self.listed.get_mut(dir) {
             listed.tells_caches |= tells_caches;
             listed.is_lenient &= is_lenient;

@@ -31,7 +31,7 @@ impl Watcher<'_> {
         };
         // `rest` is a stack with the next component on top.
         let (mut resolved, mut rest, mut symlink_count) = (PathBuf::from("/"), parts(path), 0);
-        // Whether a `..` or a symlink outside the workspace has been followed.
+        // Whether a `..` or a symlink has been followed.
         let mut has_turned = false;
         while let Some(part) = rest.pop() {
             match Path::new(&part).components().next() {
@@ -47,8 +47,9 @@ impl Watcher<'_> {
                 }
                 Some(Component::Normal(name)) => {
                     resolved.push(name);
-                    self.enters_workspace_by_name |=
-                        has_turned && resolved == self.question.dirs.workspace;
+                    if has_turned && resolved == self.question.dirs.workspace {
+                        self.track_workspace_name();
+                    }
                 }
                 _ => {}
             }
@@ -70,11 +71,11 @@ impl Watcher<'_> {
                 let workspace = &self.question.dirs.workspace;
                 let leads_in = !resolved.starts_with(workspace)
                     && resolved.with_file_name(&target).starts_with(workspace);
-                self.enters_workspace_by_name |=
-                    (leads_in || target.starts_with(workspace)) && !self.is_changed(&resolved);
+                if (leads_in || target.starts_with(workspace)) && !self.is_changed(&resolved) {
+                    self.track_workspace_name();
+                }
                 // A shell checks its `PWD`, which leads to its own checkout in any case.
-                has_turned |= !resolved.starts_with(workspace)
-                    && self.question.variable("PWD").is_none_or(|it| path != it)
+                has_turned |= self.question.variable("PWD").is_none_or(|it| path != it)
                     && !self.is_changed(&resolved);
                 // The system's link leads to this home directory for every user.
                 let dirs = &self.question.dirs;

@@ -110,7 +110,7 @@ pub(super) enum Syscall {
     /// Starts a thread or process. The first argument points to the flags, so only the observer,
     /// not the filter, can tell whether they make a namespace.
     Clone3,
-    /// Changes how a terminal behaves, or asks for its size.
+    /// Changes how a terminal or network interface behaves, or asks for the size of a terminal.
     ControlTerminal {
         terminal: ArgIndex,
         request: ArgIndex,
@@ -206,9 +206,19 @@ pub(super) fn is_lock(number: libc::c_long, command: u64) -> bool {
 
 /// `TIOCGWINSZ`, on both x86-64 and ARM64.
 pub(super) const TERMINAL_SIZE: u32 = 0x5413;
-/// That, and `TCSETS`, `TCSETSW`, `TCSETSF` with their `termios2` variants.
-const TERMINAL: &[u32] =
-    &[TERMINAL_SIZE, 0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c, 0x402c_542d];
+/// The requests of `ioctl` that are intercepted.
+#[rustfmt::skip]
+const REQUESTS: &[u32] = &[
+    // `TCSETS`, `TCSETSW`, `TCSETSF` with their `termios2` variants.
+    TERMINAL_SIZE, 0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c, 0x402c_542d,
+    // `SIOCADDRT`, `SIOCDELRT`, and `SIOCSIF` with `FLAGS`, `ADDR`, `NETMASK`, `MTU` and `HWADDR`.
+    0x890b, 0x890c, 0x8914, 0x8916, 0x891c, 0x8922, 0x8924,
+];
+
+/// Whether one of the [`REQUESTS`] configures the network, as `ifconfig` and `route` do.
+pub(super) fn is_network_request(request: u32) -> bool {
+    request >> 8 == 0x89
+}
 
 /// Whether flags of `clone` make a namespace.
 pub(super) fn makes_namespace(flags: u64) -> bool {
@@ -443,6 +453,15 @@ const EXTERNAL: &[Row] = &[
     always(libc::SYS_flock, Syscall::Lock),
     (libc::SYS_fcntl, When::OneOf(1, LOCKS), Syscall::Lock),
     always(libc::SYS_syslog, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_sethostname, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_setdomainname, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_clock_settime, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_settimeofday, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_init_module, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_finit_module, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_delete_module, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_swapon, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_swapoff, Syscall::Untracked(Untracked::Device)),
     always(libc::SYS_bpf, Syscall::Untracked(Untracked::Device)),
     (libc::SYS_dup3, When::OneOf(0, REDIRECTABLE), Syscall::Duplicate),
     (libc::SYS_rt_sigaction, When::NonZero(1), Syscall::SetHandler),
@@ -464,7 +483,7 @@ const EXTERNAL: &[Row] = &[
     (libc::SYS_ptrace, When::OneOf(0, ATTACH), Syscall::Trace),
     (
         libc::SYS_ioctl,
-        When::OneOf(1, TERMINAL),
+        When::OneOf(1, REQUESTS),
         Syscall::ControlTerminal { terminal: 0, request: 1 },
     ),
     always(libc::SYS_io_uring_setup, Syscall::IoUring),

@@ -1,6 +1,6 @@
 """Files outside a checkout are found by way of its place, or lead back into it."""
 
-from .support import Case, needs, sh, write
+from .support import Case, crate, needs, sh, write
 
 PRINT = """#include "name.h"
 int puts(const char *);
@@ -69,3 +69,56 @@ class Beside(Case):
             self.checkout({"job": sh("echo done")}, f"disk/{name}")
             done = self.passes("./job", PWD=f"{self.base}/code/{name}")
             self.assertEqual(done.is_replayed, is_replayed, done)
+
+    @needs("cc")
+    def test_a_link_of_the_project_leads_to_a_parent(self):
+        files = project("cc -Iall/first/vendor main.c -o app") | {"vendor/name.h": header("old")}
+        for name, expected in [("first", "old\n"), ("second", "new\n")]:
+            self.checkout(files, name)
+            (self.here / "all").symlink_to(self.base)
+            self.assertEqual(self.passes("./job").stdout, expected)
+            self.write({"vendor/name.h": header("new")})
+
+    @needs("cargo")
+    def test_a_skipped_build_script_has_read_a_file_named_after_the_checkout(self):
+        files = crate({
+            "build.rs": """fn main() { println!("cargo:rerun-if-changed=build.rs");
+let file = std::env::var("CARGO_MANIFEST_DIR").unwrap() + "-deps/mode";
+println!("cargo:rustc-env=MODE={}", std::fs::read_to_string(file).unwrap()) }\n""",
+            "src/lib.rs": '#[test] fn probe() { assert_eq!(env!("MODE"), "good") }\n',
+        })
+        edit = {"src/lib.rs": files["src/lib.rs"] + "// edited\n"}
+        write(self.base, {"first-deps/mode": "good", "second-deps/mode": "bad"})
+        self.checkout(files)
+        self.passes("cargo test -q")
+        self.write(edit)
+        self.passes("cargo test -q")
+        self.checkout(files | edit, "second")
+        self.assert_fails_as_bare("cargo test -q")
+
+    @needs("cargo")
+    def test_a_macro_of_a_dependency_includes_a_binary_file_by_its_path(self):
+        package = '[package]\nname = "{}"\nversion = "1.0.0"\nedition = "2021"\n'
+        write(self.base / "dependency", {
+            "Cargo.toml": package.format("blob") + '[dependencies]\nembed.path = "embed"\n',
+            "build.rs": """fn main() {
+std::fs::write(std::env::var("OUT_DIR").unwrap() + "/blob.o", [0; 9]).unwrap() }\n""",
+            "src/lib.rs": "pub static BLOB: &[u8] = embed::blob!();",
+            "embed/Cargo.toml": package.format("embed") + "[lib]\nproc-macro = true\n",
+            "embed/src/lib.rs": """use proc_macro::TokenStream;
+#[proc_macro] pub fn blob(_: TokenStream) -> TokenStream {
+let path = std::env::var("OUT_DIR").unwrap() + "/blob.o";
+format!("include_bytes!({path:?})").parse().unwrap() }\n""",
+        })
+        self.here = self.base / "dependency"
+        self.prepare("git init -q; git add -A; git -c user.name=a -c user.email=a commit -qm a")
+        self.env |= {"CARGO_HOME": f"{self.base}/cargo", "CARGO_NET_OFFLINE": "false"}
+        files = crate({"src/lib.rs": ""}, f'[dependencies]\nblob.git = "file://{self.here}"\n')
+        for name in ["first", "second"]:
+            self.checkout(files, name)
+            done = self.passes("cargo build -q --offline")
+        # The macro and the build script are compiled once.
+        self.assertGreaterEqual(done.cached_parts, 2, done)
+        digest = "sha256sum target/debug/deps/libblob-*.rlib"
+        ours = self.prepare(digest)
+        self.assertEqual(ours, self.prepare(f"rm -r target; cargo build -q --offline; {digest}"))

@@ -201,7 +201,8 @@ return write(open(words[2], O_WRONLY | O_CREAT | O_EXCL, 0644), "exported", 8) !
 
     @needs("rustc")
     def test_notices_of_rustc_were_recorded_on_merged_streams(self):
-        line = "rustc --crate-type=lib --emit=dep-info,metadata --error-format=json --json=artifacts"
+        line = "rustc --crate-type=lib --emit=dep-info,metadata"
+        line += " --error-format=json --json=artifacts"
         self.checkout({"a.rs": "", "job": sh(f"{line} a.rs 2>&1")})
         self.passes("./job")
         self.write({"job": sh(f"{line} a.rs")})

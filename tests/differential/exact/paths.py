@@ -67,7 +67,7 @@ class Paths(Case):
         files = {"my lib/a.h": "", "b.h": "", "a.c": '#include "my lib/a.h"\n#include "b.h"\n'}
         self.checkout(files | job('cc -MMD -c "$PWD/a.c"'), "a")
         self.passes("./job")
-        self.checkout(files | job('cc -MMD -c "$PWD/a.c"'), "a-checkout-with-a-much-longer-name" * 2)
+        self.checkout(files | job('cc -MMD -c "$PWD/a.c"'), "a-much-longer-name" * 4)
         self.assert_builds_as_bare("./job", "a.d")
 
     @needs("cc")

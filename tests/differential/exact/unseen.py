@@ -36,6 +36,44 @@ class Unseen(Case):
     def test_bytecode_is_ignored(self):
         self.check_edit_behind_bytecode({"evalmesh.toml": 'ignore = ["*.pyc"]\n'})
 
+    def test_the_directory_of_bytecode_is_a_link(self):
+        for name in ["bytecode", "first"]:
+            (self.base / name).mkdir()
+        (self.base / "first/__pycache__").symlink_to("../bytecode")
+        self.check_edit_behind_bytecode({})
+
+    def test_git_remembers_the_entries_of_a_directory(self):
+        self.checkout({"src/a.c": ""})
+        # git does not trust the time of a directory that is as new as its index.
+        self.prepare("git config core.untrackedCache true; touch -d yesterday . src gates")
+        self.prepare("git status; sleep 1.1; git status")
+        self.passes("git --no-optional-locks status --short")
+        self.write({"src/new.c": ""})
+        self.assertIn("new.c", self.passes("git --no-optional-locks status --short").stdout)
+
+    def test_the_directory_of_a_log_is_gone(self):
+        temporary = self.enterContext(tempfile.TemporaryDirectory())
+        for number, logs in enumerate(["var/logs", f"{temporary}/logs"]):
+            self.checkout({"evalmesh.toml": 'ignore = ["*.log"]\n', f"{logs}/test.log": "",
+                           "Makefile": f"test:\n\techo ok > {logs}/test.log\n"}, f"{number}")
+            self.passes("make test")
+            self.prepare(f"rm -r {logs}")
+            self.assert_fails_as_bare("make test")
+
+    def test_a_recipe_copies_the_cache_of_python(self):
+        recipe = f"all:\n\t{sys.executable} -c pass\n\tcp -r lib dist\n"
+        self.checkout({"lib/a.py": "", "Makefile": recipe})
+        self.passes("make")
+        self.prepare("rm -r dist")
+        self.write({"lib/__pycache__/a.pyc": "code"})
+        self.passes("make")
+        self.assertEqual(self.read("dist/__pycache__/a.pyc"), "code")
+
+    def test_an_interpreter_gets_a_script_with_the_name_of_a_tool(self):
+        self.checkout({"go": "import os\nassert not os.path.exists('out')\nopen('out', 'w')\n"})
+        self.passes(f"{sys.executable} go build")
+        self.assert_fails_as_bare(f"{sys.executable} go build")
+
     def test_a_temporary_directory_has_a_fixed_name(self):
         temporary = self.enterContext(tempfile.TemporaryDirectory())
         self.checkout({"Makefile": f"test:\n\tmkdir {temporary}/stage\n"})
@@ -53,7 +91,7 @@ class Unseen(Case):
         self.checkout({"job": sh("echo ok > reports/result"), "reports/result": ""})
         self.passes("./job")
         for change, is_green in [("rm reports/result", True), ("mkdir reports/result", False),
-                                 ("rm -r reports", False)]:
+                                 ("rm -r reports", False), ("ln -s gone reports", False)]:
             self.prepare(change)
             self.assertEqual(self.is_green("./job"), is_green, change)
 
@@ -111,6 +149,11 @@ class Unseen(Case):
         self.assertIn("cannot remove", self.passes("make").stderr)
         self.assertNotIn("cannot remove", self.passes("make").stderr)
 
+    def test_a_verbose_rm_in_a_recipe_reports_what_it_removes(self):
+        self.checkout({"Makefile": "all:\n\trm -fv out\n\techo ok > out\n"})
+        self.passes("make")
+        self.assertIn("removed", self.passes("make").stdout)
+
     @needs("cmake")
     def test_cmake_finds_a_package_beside_the_path(self):
         write(self.base, {"env/lib/cmake/Foo/FooConfig.cmake": "", "env/bin/unused": ""})
@@ -133,15 +176,16 @@ add_test(one test -f ../one)\nadd_test(two test -f ../two)\n"""})
         self.prepare("! ctest --test-dir build")
         self.assertFalse(self.is_green("ctest --test-dir build --rerun-failed"))
 
-    @needs("root", "unshare", "ip")
+    @needs("root", "unshare", "ip", "hostname")
     def test_settings_of_the_kernel_are_changed(self):
         self.checkout({})
         setting = "/proc/sys/net/ipv4/ip_default_ttl"
         for change, show in [(f"sh -c 'echo %s > {setting}'", f"cat {setting}"),
-                             ("ip link set lo txqueuelen %s", "ip link show lo")]:
+                             ("ip link set lo txqueuelen %s", "ip link show lo"),
+                             ("hostname host-%s", "hostname")]:
             once = f'{change % 77}; "$EVALMESH" run {change % 99}'
             self.write({"job": sh(once, once, show)})
-            self.assertRegex(self.prepare("unshare --net ./job"), r"\b99\b")
+            self.assertRegex(self.prepare("unshare --net --uts ./job"), r"\b99\b")
 
     def test_another_process_gets_a_priority(self):
         self.checkout({})

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::{fs, io};
 
 use super::{
-    EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, IN_THE_WAY, INDEX, INPUT_WIDTH, KERNEL,
+    ENTRY_TYPE, EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, KERNEL,
     KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, OTHER_COPY, OUTPUT_FILE, OUTPUT_WIDTH, PARENT,
     PROCESSOR, SANDBOX, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, encoded_time, entry_modified,
     two_paths,
@@ -48,8 +48,9 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
                 confinement::is_mounted_without_exec(&path).into(),
             ]
         }
-        _ if let Some(name) = name.strip_prefix(IN_THE_WAY) => {
-            vec![dirs.path(name.as_bytes()).is_dir().into()]
+        _ if let Some(name) = name.strip_prefix(ENTRY_TYPE) => {
+            let path = dirs.path(name.as_bytes());
+            vec![path.is_dir().into(), (path.is_symlink() && !path.exists()).into()]
         }
         _ if let Some(names) = name.strip_prefix(OTHER_COPY) => {
             let paths = two_paths(names.as_bytes(), dirs);

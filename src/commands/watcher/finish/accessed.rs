@@ -80,12 +80,12 @@ impl Watcher<'_> {
                     Some((Input::at(Kind::Existence, path, dirs), changed.before))
                 }
                 // The next run would write through this link.
-                Ok(entry) if entry.is_symlink() => {
+                Ok(entry) if entry.is_symlink() && changed.was_opened => {
                     Some((Input::at(Kind::State, path, dirs), changed.before))
                 }
                 // A replay checks this by itself, but a verdict does not.
                 Ok(entry) if entry.is_file() && !self.question.is_implicit() => {
-                    Some(Input::directory_in_the_way(path, dirs).now(dirs))
+                    Some(Input::entry_type(path, dirs).now(dirs))
                 }
                 _ => None,
             }
@@ -99,7 +99,7 @@ impl Watcher<'_> {
             let name = path.file_name().unwrap_or_default().as_encoded_bytes();
             path.symlink_metadata().is_ok_and(|it| it.mode() & FOR_OTHERS != 0)
                 && !name.starts_with(b".tmp")
-                && !is_random(path)
+                && !is_surely_random(path)
                 && !self.rules.is_disposable(path)
         };
         let fixed = self.taken_temporary.iter().filter(is_fixed);
@@ -114,7 +114,7 @@ impl Watcher<'_> {
                 self.rules.is_restored(path) && !self.question.is_implicit()
             }
             PathKind::Ordinary => was_absent && self.rules.is_restored(path),
-            PathKind::Temporary => was_absent,
+            PathKind::Temporary => true,
             PathKind::Cache(_) | PathKind::Ignored => false,
         };
         let changed = self.changed.iter();
@@ -126,7 +126,10 @@ impl Watcher<'_> {
         let kept = parents
             .into_iter()
             .filter(|dir| !self.is_own_change(dir) && !self.rules.holds_cache(dir));
-        kept.map(move |dir| Input::at(Kind::Existence, dir, dirs).now(dirs))
+        kept.flat_map(move |dir| {
+            let entry = (!self.question.is_implicit()).then(|| Input::entry_type(dir, dirs));
+            entry.into_iter().chain([Input::at(Kind::Existence, dir, dirs)]).map(|it| it.now(dirs))
+        })
     }
 
     /// Returns `None` if the answer does not depend on the path after all.
@@ -245,4 +248,28 @@ fn is_random(path: &Path) -> bool {
     let count = |is_of_class: fn(&u8) -> bool| name.iter().filter(|it| is_of_class(it)).count();
     count(u8::is_ascii_digit) >= 3
         || name.len() >= 16 && count(u8::is_ascii_uppercase).min(count(u8::is_ascii_lowercase)) >= 3
+}
+
+/// The same, but not for a version or the number of the user, as in `app-py311` and `app-1000`.
+fn is_surely_random(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let user = rustix::process::getuid().as_raw().to_string();
+    let numbers = name.split(|it: char| !it.is_ascii_digit()).filter(|number| *number != user);
+    let digits: usize = numbers.map(str::len).sum();
+    digits > 3 || is_random(Path::new(&name.replace(|it: char| it.is_ascii_digit(), "-")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_or_the_user_makes_no_name_random() {
+        for name in ["app-py311", &format!("app-{}", rustix::process::getuid().as_raw())] {
+            assert!(!is_surely_random(Path::new(name)), "{name}");
+        }
+        for name in ["app-48213", "3f2a9c7e-51b4", "V1StGXRa_ZbjdHicB-myT"] {
+            assert!(is_surely_random(Path::new(name)), "{name}");
+        }
+    }
 }

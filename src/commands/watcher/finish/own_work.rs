@@ -45,7 +45,7 @@ impl<'w> OwnWork<'w> {
                 Use::Listing(dir) => found.extend(self.entries(dir)),
                 Use::CacheListing(dir) if watcher.built_caches.is_intermediate(dir) => {}
                 Use::CacheListing(dir) => found.extend(self.entries(dir)),
-                Use::Program(_) | Use::Processor | Use::Index => {}
+                Use::Program(_) | Use::Other(_) => {}
             }
         }
         found.retain(|path| watcher.is_own_change(path) && !watcher.rules.is_disposable(path));

@@ -60,12 +60,7 @@ impl Watcher<'_> {
     /// Adds the inputs that depend on where the checkout and the programs are, and on a sandbox.
     pub(super) fn add_surroundings(&self, inputs: &mut Inputs) {
         let dirs = &self.question.dirs;
-        let chooses_files = self.enters_workspace_by_name
-            || self.accessed.keys().any(|it| locations::is_named_after_workspace(it, dirs));
-        if chooses_files {
-            inputs.extend([Input::new(Kind::Machine, WORKSPACE_BY_NAME).now(dirs)]);
-        }
-        if chooses_files
+        if inputs.contains_key(&Input::new(Kind::Machine, WORKSPACE_BY_NAME))
             || self.accessed.keys().any(|it| self.rules.is_per_checkout(it) && it.is_file())
         {
             inputs.extend([Input::location(Location::Workspace).now(dirs)]);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::listings::Listings;
 use super::own_work::OwnWork;
 use crate::commands::config::profile::Contents;
-use crate::commands::key::input::{INDEX, Input, Inputs, Kind, PROCESSOR};
+use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::watcher::processes::{UnitId, Use};
 use crate::commands::watcher::{Exposure, Watcher, exists};
 use crate::commands::workspace::environment::Environment;
@@ -208,10 +208,8 @@ impl Watcher<'_> {
     ) -> Option<(Input, Digest)> {
         let dirs = &self.question.dirs;
         match used {
-            Use::Processor | Use::Index => {
-                let name = if *used == Use::Index { INDEX } else { PROCESSOR };
-                let input = Input::new(Kind::Machine, name);
-                self.other_inputs.get(&input).map(|fingerprint| (input, *fingerprint))
+            Use::Other(input) => {
+                self.other_inputs.get(input).map(|fingerprint| ((**input).clone(), *fingerprint))
             }
             Use::Built(path) => {
                 let (job, writers) = (job?, self.writers.get(&**path));

@@ -4,7 +4,9 @@ use std::fs::File;
 use std::os::fd::AsFd;
 
 use super::Observer;
-use crate::observe::system::calls::{Syscall, TERMINAL_SIZE, descriptor_args, int_arg};
+use crate::observe::system::calls::{
+    Syscall, TERMINAL_SIZE, descriptor_args, int_arg, is_network_request,
+};
 use crate::observe::system::process::read_proc_link;
 use crate::observe::system::sys::{self, Notification};
 use crate::observe::{EventSink, Untracked};
@@ -67,6 +69,11 @@ impl Observer {
             {
                 let is_output = name(terminal).is_ok_and(|it| self.inherited.is_output(&it));
                 return sink.on_terminal_size(is_output || fd(terminal) != 0);
+            }
+            Syscall::ControlTerminal { request, .. }
+                if is_network_request(fd(request).cast_unsigned()) =>
+            {
+                Untracked::Network
             }
             // An interactive program, such as an editor.
             Syscall::ControlTerminal { terminal, .. }
