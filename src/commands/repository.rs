@@ -39,10 +39,10 @@ pub(crate) fn index_path(workspace: &Path) -> PathBuf {
     linked_dir(workspace).unwrap_or_else(|| workspace.join(".git")).join("index")
 }
 
-/// Whether the index has the extension of `core.untrackedCache`, which remembers the entries of
+/// Whether an index has the extension of `core.untrackedCache`, which remembers the entries of
 /// directories. A name or hash with the same bytes only costs hits.
-pub(crate) fn has_untracked_cache(workspace: &Path) -> bool {
-    fs::read(index_path(workspace)).is_ok_and(|it| memchr::memmem::find(&it, b"UNTR").is_some())
+pub(crate) fn has_untracked_cache(index: &Path) -> bool {
+    fs::read(index).is_ok_and(|it| memchr::memmem::find(&it, b"UNTR").is_some())
 }
 
 /// The index without what a refresh changes, or all of it if its format is not understood.

@@ -126,7 +126,8 @@ pub(super) struct Watcher<'a> {
     adopted_updates: Vec<Input>,
     /// Asked at most once, after the command has exited.
     files_by_git: OnceCell<Option<HashMap<PathBuf, bool>>>,
-    has_untracked_cache: OnceCell<bool>,
+    /// Whether git has read an index that remembers the entries of directories.
+    has_untracked_cache: bool,
     former_texts: FormerTexts,
     of_test_file: OfTestFile,
     searches: Searches,
@@ -451,7 +452,7 @@ impl<'a> Watcher<'a> {
             timed: FastSet::default(),
             adopted_updates: Vec::new(),
             files_by_git: OnceCell::new(),
-            has_untracked_cache: OnceCell::new(),
+            has_untracked_cache: false,
             former_texts: FormerTexts::default(),
             of_test_file: OfTestFile::default(),
             searches: Searches::new(),

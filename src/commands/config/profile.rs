@@ -253,6 +253,11 @@ impl<'a> Profiles<'a> {
         PARSED.iter().chain(self.0)
     }
 
+    /// Whether a profile is one of the project's, and not built in.
+    pub(crate) fn is_of_project(self, profile: &Profile) -> bool {
+        self.0.iter().any(|own| std::ptr::eq(own, profile))
+    }
+
     /// The profiles of a program that has these names and arguments, each with its own arguments.
     pub(crate) fn of<'b>(
         self,

@@ -99,7 +99,7 @@ pub(crate) const NAMED_PARENTS: &str = "what applies to this folder in ";
 /// Followed by a name such as `../sdk`, and the portable name of installed software.
 const OTHER_COPY: &str = "whether other software is at ";
 /// Followed by a portable name.
-const ENTRY_TYPE: &str = "whether a directory or a broken link is at ";
+const WRITABLE: &str = "whether files can be written at ";
 /// Stands between two paths, neither of which can have two slashes in a row.
 const PATH_SEPARATOR: &[u8] = b" // ";
 pub(crate) const OUTPUT_WIDTH: &str = "the width of the terminal";
@@ -151,8 +151,14 @@ impl Input {
 
     /// The input for what decides whether a file can be written at a path, or in it. Unlike
     /// [`Kind::Type`], it is the same with a file and without one.
-    pub(crate) fn entry_type(path: &Path, dirs: &BaseDirs) -> Self {
-        Self::new(Kind::Machine, [ENTRY_TYPE.as_bytes(), &dirs.portable_name(path)].concat())
+    pub(crate) fn writable(path: &Path, dirs: &BaseDirs) -> Self {
+        Self::new(Kind::Machine, [WRITABLE.as_bytes(), &dirs.portable_name(path)].concat())
+    }
+
+    /// That input as it was when a file was written, whatever mode the file has got since.
+    pub(crate) fn written_file(path: &Path, dirs: &BaseDirs) -> (Self, Digest) {
+        let (is_dir, is_refused) = (false, false);
+        (Self::writable(path, dirs), of_property(&[is_dir.into(), is_refused.into()]))
     }
 
     /// The reverse of [`Self::location`].

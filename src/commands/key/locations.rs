@@ -212,8 +212,8 @@ pub(crate) fn level_of_parent_in(text: &[u8], dirs: &BaseDirs) -> Option<usize> 
     None
 }
 
-/// Whether a text has a relative path from the workspace to a directory in `/`, as `ln -sr` makes
-/// it. That depends on the number of the workspace's parents.
+/// Whether a text has a relative path from the workspace by way of `/`, as `ln -sr` makes it.
+/// That depends on the number of the workspace's parents.
 pub(crate) fn climbs_to_root(text: &[u8], dirs: &BaseDirs) -> bool {
     let way_up = b"../".repeat(dirs.workspace.iter().count().max(2) - 1);
     memchr::memmem::find_iter(text, &way_up).any(|at| {
@@ -221,11 +221,11 @@ pub(crate) fn climbs_to_root(text: &[u8], dirs: &BaseDirs) -> bool {
         while let Some(after) = rest.strip_prefix(b"../") {
             rest = after;
         }
-        let len = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
+        let len = rest.iter().take_while(|byte| is_name_byte(**byte) || **byte == b'/').count();
         // Compilers name their own files as in `/usr/lib/gcc/../../lib`.
         text[..at].last() != Some(&b'/')
             && len > 0
-            && Path::new("/").join(OsStr::from_bytes(&rest[..len])).is_dir()
+            && Path::new("/").join(OsStr::from_bytes(&rest[..len])).exists()
     })
 }
 
@@ -311,6 +311,16 @@ mod tests {
         ] {
             let dirs = BaseDirs { workspace: workspace.into(), home: None };
             assert_eq!(is_named_after_workspace(Path::new(path), &dirs), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_relative_path_climbs_to_the_root_if_it_leads_to_something_there() {
+        let dirs = BaseDirs { workspace: "/me/app".into(), home: None };
+        let climbs = |text: &str| climbs_to_root(text.as_bytes(), &dirs);
+        assert!(climbs("tool -> ../../usr/bin"));
+        for text in ["../usr/bin", "../../usr/not-there.h", "/usr/lib/gcc/../../usr/bin"] {
+            assert!(!climbs(text), "{text}");
         }
     }
 

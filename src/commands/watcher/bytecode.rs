@@ -41,15 +41,24 @@ impl Watcher<'_> {
         if self.rules.is_installed(named) || self.rules.is_installed(path) || !path.is_file() {
             return;
         }
-        let Some(source) = possible_sources(named).into_iter().find(|it| it.is_file()) else {
+        let cache = named.parent().filter(|dir| dir.ends_with("__pycache__"));
+        // The source is ignored too, as in the temporary directory of pytest.
+        if cache.and_then(Path::parent).is_some_and(|dir| self.kind(dir) == PathKind::Ignored) {
             return;
+        }
+        let source = possible_sources(named).into_iter().find(|it| it.is_file());
+        let bytecode = match &source {
+            Some(source) => examine(path, source).unwrap_or(Bytecode::NotTrusted),
+            // A program may load a source with any name.
+            None if is_python && cache.is_some() => Bytecode::InDoubt,
+            None => Bytecode::NotTrusted,
         };
-        let bytecode = examine(path, &source).unwrap_or(Bytecode::NotTrusted);
         if bytecode == Bytecode::InDoubt {
             self.doubted_bytecode.get_or_insert_with(|| path.to_owned());
             // What a job makes with it has no known origin.
             self.processes.taint();
         }
+        let Some(source) = source else { return };
         if bytecode != Bytecode::NotTrusted {
             self.note_skipped_source(&source);
         }
@@ -62,10 +71,12 @@ impl Watcher<'_> {
 fn possible_sources(path: &Path) -> Vec<PathBuf> {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let dir = path.parent().unwrap_or(path);
-    let Some((stem, _)) = name.split_once(".cpython-").or_else(|| name.split_once('.')) else {
-        return vec![path.with_extension("py")];
+    let source = match name.split_once(".cpython-").or_else(|| name.split_once('.')) {
+        Some((stem, _)) => format!("{stem}.py"),
+        // A script without a suffix has no dot before the tag.
+        None if let Some((script, _)) = name.split_once("cpython-") => script.to_owned(),
+        None => return vec![path.with_extension("py")],
     };
-    let source = format!("{stem}.py");
     if dir.ends_with("__pycache__") {
         return vec![dir.with_file_name(source)];
     }
@@ -104,6 +115,7 @@ mod tests {
         for (bytecode, sources) in [
             ("/app/__pycache__/a.cpython-311-pytest-8.3.pyc", &["/app/a.py"][..]),
             ("/cache/src/app/a.cpython-311.pyc", &["/src/app/a.py", "/app/a.py", "/a.py"]),
+            ("/app/bin/__pycache__/toolcpython-311.pyc", &["/app/bin/tool"]),
             ("/app/a.pyc", &["/app/a.py"]),
         ] {
             let sources: Vec<_> = sources.iter().map(PathBuf::from).collect();

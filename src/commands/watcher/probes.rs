@@ -80,12 +80,24 @@ impl Watcher<'_> {
         is_refresh
     }
 
-    /// Whether git may take the entries of this directory from its index, if its time is unchanged.
-    pub(super) fn is_remembered_by_git(&self, dir: &Path) -> bool {
-        let workspace = &self.question.dirs.workspace;
+    fn is_git(&self) -> bool {
         self.processes.traits().profiles.iter().any(|it| !it.refreshes_index.is_empty())
-            && dir.strip_prefix(workspace).is_ok_and(|below| !below.starts_with(".git"))
-            && *self.has_untracked_cache.get_or_init(|| repository::has_untracked_cache(workspace))
+    }
+
+    /// Examines the index of any repository, if git is about to read it.
+    pub(super) fn note_index(&mut self, path: &Path, access: Access) {
+        if access == Access::Read && path.ends_with("index") && self.is_git() && path.is_file() {
+            self.has_untracked_cache |= repository::has_untracked_cache(path);
+        }
+    }
+
+    /// Whether git may take the entries of this directory from an index, if its time is unchanged.
+    pub(super) fn is_remembered_by_git(&self, dir: &Path) -> bool {
+        let parent = self.question.dirs.workspace.parent();
+        self.has_untracked_cache
+            && self.is_git()
+            && !parent.is_some_and(|it| it.starts_with(dir))
+            && !dir.iter().any(|name| name == ".git")
             && dir.is_dir()
     }
 

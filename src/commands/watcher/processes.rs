@@ -369,10 +369,6 @@ impl<'a> Processes<'a> {
                 parent.compiles && profile.parts.iter().all(|it| it.never.is_some());
             is_vouched_for || profile.identifies(&program.executable)
         });
-        profiles.retain(|(profile, own_args)| {
-            let script = args[..args.len() - own_args.len()].last();
-            !(profile.overwrites_outputs && is_own_script(program, script, profile, self.dirs))
-        });
         traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
         traits.is_captured = parent.is_captured || self.capture.on_program(program, &profiles);
         for (profile, own_args) in profiles {
@@ -393,11 +389,14 @@ impl<'a> Processes<'a> {
             let is_script = profile.compares_times
                 && self.innermost_tool(unit).is_none()
                 && own_args.iter().any(|it| it == "-E" || it.starts_with("-P"));
-            traits.overwrites_outputs |= profile.overwrites_outputs && !is_script;
+            let operand = args[..args.len() - own_args.len()].last();
+            let is_tool = self.profiles.is_of_project(profile)
+                || !is_own_script(program, operand, profile, self.dirs);
+            traits.overwrites_outputs |= profile.overwrites_outputs && is_tool && !is_script;
             if find_option(&profile.git_matters, own_args).is_none() {
                 traits.git = traits.git.max(profile.git);
             }
-            if let (Some(build), None) = (&profile.build, &self.units[unit].tool) {
+            if let (Some(build), None, true) = (&profile.build, &self.units[unit].tool, is_tool) {
                 let env = Environment::new(&program.env, args, self.dirs);
                 let env = Arc::new(env.with_options(&build.job_variables, args));
                 unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));

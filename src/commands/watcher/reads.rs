@@ -67,6 +67,7 @@ impl Watcher<'_> {
         let resolved = self.resolve(path, follows_last_symlink(access))?;
         self.note_untracked_build(path, &resolved);
         self.note_start_of_node(&resolved, access);
+        self.note_index(&resolved, access);
         // Tracking a scan of `.git` would invalidate the answer at every commit.
         if self.is_source_search(&resolved, access) || self.is_index_refresh(&resolved) {
             self.note_trigger(&resolved);

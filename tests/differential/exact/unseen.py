@@ -43,13 +43,28 @@ class Unseen(Case):
         self.check_edit_behind_bytecode({})
 
     def test_git_remembers_the_entries_of_a_directory(self):
-        self.checkout({"src/a.c": ""})
-        # git does not trust the time of a directory that is as new as its index.
-        self.prepare("git config core.untrackedCache true; touch -d yesterday . src gates")
-        self.prepare("git status; sleep 1.1; git status")
-        self.passes("git --no-optional-locks status --short")
-        self.write({"src/new.c": ""})
-        self.assertIn("new.c", self.passes("git --no-optional-locks status --short").stdout)
+        self.checkout({"src/a.c": "", "lib/src/a.c": ""})
+        self.prepare("git -C lib init -q; git -C lib add -A")
+        for repository in ["lib", "."]:
+            git = f"git --no-optional-locks -C {repository}"
+            # git does not trust the time of a directory that is as new as its index.
+            self.prepare(f"cd {repository}; git config core.untrackedCache true; "
+                         "touch -d yesterday . *; git status; sleep 1.1; git status")
+            self.passes(f"{git} status --short")
+            self.write({f"{repository}/src/new.c": ""})
+            self.assertIn("?? src/new.c", self.passes(f"{git} status --short").stdout)
+
+    @needs("root", "unshare")
+    def test_the_directory_of_a_scratch_file_has_become_read_only(self):
+        self.checkout({"out/kept": "", "job": sh("echo ok > out/scratch && rm out/scratch")})
+        self.passes("./job")
+        under = """unshare --mount sh -c 'mount --bind -o ro out out && exec "$@"' sh"""
+        self.assert_fails_as_bare("./job", under=under)
+
+    def test_a_recipe_makes_a_link_with_cp(self):
+        self.checkout({"Makefile": "test:\n\tcp -s title link\n"})
+        self.passes("make test")
+        self.assert_fails_as_bare("make test")
 
     def test_the_directory_of_a_log_is_gone(self):
         temporary = self.enterContext(tempfile.TemporaryDirectory())
@@ -143,6 +158,14 @@ class Unseen(Case):
             self.checkout({name: sh("[ ! -f out ] && echo made > out")}, f"for-{name}")
             self.passes(f"./{name} build")
             self.assert_fails_as_bare(f"./{name} build")
+
+    def test_a_script_of_the_project_has_a_profile_of_its_own(self):
+        self.checkout({
+            "evalmesh.toml": '[[profile]]\nprograms = ["generate"]\noverwrites_outputs = true\n',
+            "generate": sh("[ -f out ]; echo made > out"),
+        })
+        self.passes("./generate")
+        self.assertTrue(self.passes("./generate").is_replayed)
 
     def test_rm_in_a_recipe_reports_a_missing_file(self):
         self.checkout({"Makefile": "all:\n\t-rm out\n\techo ok > out\n"})

@@ -104,7 +104,8 @@ fn the_index_counts_by_its_entries_where_git_refreshes_it() {
 #[test]
 fn a_walk_through_git_depends_on_the_names_that_it_looks_for() {
     let project = Project::new();
-    project.write("gofmt", "#!/bin/sh\necho .git/*/*/*.go\n");
+    // Code of the project that names `.git` would depend on its type.
+    project.write("gofmt", "#!/bin/sh\necho .'git'/*/*/*.go\n");
     project.by_hand(&format!("chmod +x gofmt; {COMMIT}; git worktree add -q ../tree"));
     project.step_in(&project.folder.path("tree"), "a worktree", &["sh", "-c", "./gofmt"], Runs);
     project.by_hand(&format!("echo > new; {COMMIT}"));

@@ -5,9 +5,9 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::{fs, io};
 
 use super::{
-    ENTRY_TYPE, EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, KERNEL,
-    KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, OTHER_COPY, OUTPUT_FILE, OUTPUT_WIDTH, PARENT,
-    PROCESSOR, SANDBOX, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, encoded_time, entry_modified,
+    EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, KERNEL, KERNEL_SETTING,
+    MODIFIED, MOUNT, NAMED_PARENTS, OTHER_COPY, OUTPUT_FILE, OUTPUT_WIDTH, PARENT, PROCESSOR,
+    SANDBOX, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, WRITABLE, encoded_time, entry_modified,
     two_paths,
 };
 use crate::commands::key::locations::{self, Location};
@@ -48,9 +48,12 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
                 confinement::is_mounted_without_exec(&path).into(),
             ]
         }
-        _ if let Some(name) = name.strip_prefix(ENTRY_TYPE) => {
+        _ if let Some(name) = name.strip_prefix(WRITABLE) => {
             let path = dirs.path(name.as_bytes());
-            vec![path.is_dir().into(), (path.is_symlink() && !path.exists()).into()]
+            // A broken link is refused too.
+            let is_refused = path.symlink_metadata().is_ok()
+                && rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_err();
+            vec![path.is_dir().into(), is_refused.into()]
         }
         _ if let Some(names) = name.strip_prefix(OTHER_COPY) => {
             let paths = two_paths(names.as_bytes(), dirs);

@@ -85,7 +85,7 @@ impl Watcher<'_> {
                 }
                 // A replay checks this by itself, but a verdict does not.
                 Ok(entry) if entry.is_file() && !self.question.is_implicit() => {
-                    Some(Input::entry_type(path, dirs).now(dirs))
+                    Some(Input::written_file(path, dirs))
                 }
                 _ => None,
             }
@@ -94,11 +94,13 @@ impl Watcher<'_> {
 
     /// The temporary paths that the command has made and left, and that its next run would find.
     fn fixed_temporary_paths(&self) -> impl Iterator<Item = (Input, Digest)> {
-        // `mkstemp`, `mkdtemp` and their like make a path private. The crate `tempfile` does not.
+        // `mkstemp`, `mkdtemp` and their like make a path private. The crate `tempfile` does not,
+        // and `cp -a` may open up a directory of `mktemp`.
         let is_fixed = |path: &&PathBuf| {
             let name = path.file_name().unwrap_or_default().as_encoded_bytes();
             path.symlink_metadata().is_ok_and(|it| it.mode() & FOR_OTHERS != 0)
                 && !name.starts_with(b".tmp")
+                && !name.starts_with(b"tmp.")
                 && !is_surely_random(path)
                 && !self.rules.is_disposable(path)
         };
@@ -127,7 +129,7 @@ impl Watcher<'_> {
             .into_iter()
             .filter(|dir| !self.is_own_change(dir) && !self.rules.holds_cache(dir));
         kept.flat_map(move |dir| {
-            let entry = (!self.question.is_implicit()).then(|| Input::entry_type(dir, dirs));
+            let entry = (!self.question.is_implicit()).then(|| Input::writable(dir, dirs));
             entry.into_iter().chain([Input::at(Kind::Existence, dir, dirs)]).map(|it| it.now(dirs))
         })
     }
@@ -255,8 +257,10 @@ fn is_surely_random(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let user = rustix::process::getuid().as_raw().to_string();
     let numbers = name.split(|it: char| !it.is_ascii_digit()).filter(|number| *number != user);
-    let digits: usize = numbers.map(str::len).sum();
-    digits > 3 || is_random(Path::new(&name.replace(|it: char| it.is_ascii_digit(), "-")))
+    let lengths: Vec<_> = numbers.map(str::len).collect();
+    lengths.iter().any(|len| *len >= 4)
+        || lengths.iter().sum::<usize>() >= 7
+        || is_random(Path::new(&name.replace(|it: char| it.is_ascii_digit(), "-")))
 }
 
 #[cfg(test)]
@@ -265,7 +269,12 @@ mod tests {
 
     #[test]
     fn a_version_or_the_user_makes_no_name_random() {
-        for name in ["app-py311", &format!("app-{}", rustix::process::getuid().as_raw())] {
+        for name in [
+            "app-py311",
+            "app-1.2.10",
+            "x86_64",
+            &format!("app-{}", rustix::process::getuid().as_raw()),
+        ] {
             assert!(!is_surely_random(Path::new(name)), "{name}");
         }
         for name in ["app-48213", "3f2a9c7e-51b4", "V1StGXRa_ZbjdHicB-myT"] {
