@@ -1,5 +1,6 @@
 //! What is read from git's own files, in the same way for a clone and a worktree.
 
+use std::ffi::OsString;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -39,10 +40,18 @@ pub(crate) fn index_path(workspace: &Path) -> PathBuf {
     linked_dir(workspace).unwrap_or_else(|| workspace.join(".git")).join("index")
 }
 
+/// Whether git takes a file called `index` for the index. In the hooks of `git commit -a`, it takes
+/// `index.lock`, which otherwise is only its way to replace the index.
+pub(crate) fn uses_usual_index(env: &[(OsString, OsString)]) -> bool {
+    env.iter().all(|(name, value)| name != "GIT_INDEX_FILE" || Path::new(value).ends_with("index"))
+}
+
 /// Whether an index has the extension of `core.untrackedCache`, which remembers the entries of
-/// directories. A name or hash with the same bytes only costs hits.
+/// directories. A wrong yes only costs hits, as for a name with the same bytes, or a huge index.
 pub(crate) fn has_untracked_cache(index: &Path) -> bool {
-    fs::read(index).is_ok_and(|it| memchr::memmem::find(&it, b"UNTR").is_some())
+    const MAX_SEARCHED_BYTES: u64 = 64 * 1024 * 1024;
+    fs::metadata(index).is_ok_and(|it| it.len() > MAX_SEARCHED_BYTES)
+        || fs::read(index).is_ok_and(|it| memchr::memmem::find(&it, b"UNTR").is_some())
 }
 
 /// The index without what a refresh changes, or all of it if its format is not understood.

@@ -528,7 +528,7 @@ impl std::fmt::Display for Untracked {
             Self::Descriptor => "it used open files beside the standard streams",
             Self::SharedOutput => "its output was added to a file",
             Self::Device => "it used a device, or changed a setting of the kernel",
-            Self::Processes => "it looked at other processes",
+            Self::Processes => "it looked at other processes, or changed one",
             Self::Unreadable => "one of its calls could not be read",
             Self::Setuid => "it ran a program with more rights (setuid)",
             Self::IoUring => "it failed without io_uring",

@@ -489,6 +489,7 @@ const BUILT_IN: &[&str] = &[
     include_str!("../profiles/git.toml"),
     include_str!("../profiles/go.toml"),
     include_str!("../profiles/gofmt.toml"),
+    include_str!("../profiles/jest.toml"),
     include_str!("../profiles/js-tests.toml"),
     include_str!("../profiles/just.toml"),
     include_str!("../profiles/jvm.toml"),

@@ -100,6 +100,8 @@ pub(crate) const NAMED_PARENTS: &str = "what applies to this folder in ";
 const OTHER_COPY: &str = "whether other software is at ";
 /// Followed by a portable name.
 const WRITABLE: &str = "whether files can be written at ";
+/// Followed by a portable name.
+const USABLE_CACHE: &str = "whether a tool can keep files in ";
 /// Stands between two paths, neither of which can have two slashes in a row.
 const PATH_SEPARATOR: &[u8] = b" // ";
 pub(crate) const OUTPUT_WIDTH: &str = "the width of the terminal";
@@ -157,8 +159,12 @@ impl Input {
 
     /// That input as it was when a file was written, whatever mode the file has got since.
     pub(crate) fn written_file(path: &Path, dirs: &BaseDirs) -> (Self, Digest) {
-        let (is_dir, is_refused) = (false, false);
-        (Self::writable(path, dirs), of_property(&[is_dir.into(), is_refused.into()]))
+        (Self::writable(path, dirs), of_property(&machine::Writable::default().encoded()))
+    }
+
+    /// The input for whether a tool can keep files in a directory, which it makes if it is missing.
+    pub(crate) fn usable_cache(dir: &Path, dirs: &BaseDirs) -> Self {
+        Self::new(Kind::Machine, [USABLE_CACHE.as_bytes(), &dirs.portable_name(dir)].concat())
     }
 
     /// The reverse of [`Self::location`].
@@ -467,10 +473,7 @@ fn of_relocatable(path: &Path, dropped_lines: &[&[u8]], dirs: &BaseDirs) -> Dige
 }
 
 fn of_parents(name: &OsStr, dirs: &BaseDirs) -> Digest {
-    // A tool reads its hidden files in the home folder wherever the checkout is.
-    let is_hidden = name.as_bytes().starts_with(b".");
     let parents = dirs.workspace.ancestors().skip(1);
-    let parents = parents.filter(|dir| !is_hidden || dirs.home.as_deref() != Some(dir));
     let states = parents.map(|dir| of_state(&dir.join(name))).filter(|it| !is_absent(*it));
     states.fold(Key::new("parents"), Key::and).finish()
 }

@@ -223,10 +223,17 @@ pub(crate) fn climbs_to_root(text: &[u8], dirs: &BaseDirs) -> bool {
         }
         let len = rest.iter().take_while(|byte| is_name_byte(**byte) || **byte == b'/').count();
         // Compilers name their own files as in `/usr/lib/gcc/../../lib`.
-        text[..at].last() != Some(&b'/')
+        !ends_with_directory(&text[..at])
             && len > 0
             && Path::new("/").join(OsStr::from_bytes(&rest[..len])).exists()
     })
+}
+
+/// Whether text ends with the absolute path of a directory other than `/`, and a slash.
+fn ends_with_directory(text: &[u8]) -> bool {
+    let word = text.rsplit(|byte| !is_name_byte(*byte) && *byte != b'/').next().unwrap_or_default();
+    let path = memchr::memchr(b'/', word).map_or(&[][..], |start| &word[start..]);
+    path.len() > 1 && path.ends_with(b"/") && Path::new(OsStr::from_bytes(path)).is_dir()
 }
 
 /// Whether a path has too many parts to be in a text by chance.
@@ -318,8 +325,10 @@ mod tests {
     fn a_relative_path_climbs_to_the_root_if_it_leads_to_something_there() {
         let dirs = BaseDirs { workspace: "/me/app".into(), home: None };
         let climbs = |text: &str| climbs_to_root(text.as_bytes(), &dirs);
-        assert!(climbs("tool -> ../../usr/bin"));
-        for text in ["../usr/bin", "../../usr/not-there.h", "/usr/lib/gcc/../../usr/bin"] {
+        for text in ["tool -> ../../usr/bin", "$ORIGIN/../../usr", "$(dirname $0)/../../usr"] {
+            assert!(climbs(text), "{text}");
+        }
+        for text in ["../usr/bin", "../../usr/not-there.h", "-L/usr/lib/../../usr/bin"] {
             assert!(!climbs(text), "{text}");
         }
     }

@@ -124,6 +124,9 @@ pub(crate) fn find(
             found.extend(names.composed.leads_back().then(|| Input::location(Location::Workspace)));
             if question.part.is_some() {
                 names.add_scripts(&observed.read_outside);
+            } else {
+                let texts = observed.neighbors.iter().filter_map(|it| read_searched_text(it));
+                texts.for_each(|text| names.add_variables(&text));
             }
             // The command can only have got that name from the path.
             let is_produced = |name| produced.iter().any(|text| has_word(text, name));
@@ -341,7 +344,11 @@ impl<'a> Names<'a> {
         if !is_setting(path) {
             self.add_files(text);
         }
-        self.add_text(path.parent()?, text)
+        // The address of a remote has the name of the project, which every clone prints as its own.
+        let unexplained_name = self.unexplained_name.filter(|_| relative.starts_with(b".git/"));
+        let found = self.add_text(path.parent()?, text);
+        self.unexplained_name = self.unexplained_name.or(unexplained_name);
+        found
     }
 
     /// The same for any text whose relative paths begin in `dir`.
@@ -468,16 +475,22 @@ fn file_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// Whether code takes the name of its directory, as in `$(notdir $(CURDIR))`. The outputs do not
 /// show that if the project has the same name.
 fn asks_for_folder_name(code: &[u8]) -> bool {
-    const IDIOMS: [&str; 5] = [
+    const IDIOMS: [&str; 8] = [
+        "cwd().name",
+        "__file__).parent.name",
+        "__file__).resolve().parent.name",
         "PWD##*/",
         "/, ,$(CURDIR)",
         "pwd | xargs basename",
         "notdir $(abspath .)",
         "notdir $(realpath .)",
     ];
-    const DIRECTORIES: [&str; 6] = ["CURDIR", "MAKEFILE_LIST", "PWD", "pwd", "cwd", "getcwd"];
-    const ON_THE_WAY: [&str; 8] =
-        ["shell", "os", "process", "patsubst", "dir", "abspath", "realpath", "lastword"];
+    const DIRECTORIES: [&str; 8] =
+        ["CURDIR", "MAKEFILE_LIST", "PWD", "pwd", "cwd", "getcwd", "__dirname", "toplevel"];
+    const ON_THE_WAY: [&str; 12] = [
+        "shell", "os", "process", "patsubst", "dir", "abspath", "realpath", "lastword", "git",
+        "rev", "parse", "show",
+    ];
     let takes_directory = |at: usize| {
         let statement = code[at..].split(|byte| b";\n".contains(byte)).next().unwrap_or_default();
         let mut arguments = variables::words(statement).skip(1);
@@ -564,9 +577,16 @@ mod tests {
 
     #[test]
     fn the_name_of_the_current_directory_is_told_from_that_of_a_file() {
-        let asking =
-            ["$(notdir $(CURDIR))", "$(basename \"$PWD\")", "path.basename(process.cwd())"];
-        assert_eq!(asking.map(|code| asks_for_folder_name(code.as_bytes())), [true; 3]);
+        for code in [
+            "$(notdir $(CURDIR))",
+            "$(basename \"$PWD\")",
+            "basename $(git rev-parse --show-toplevel)",
+            "path.basename(process.cwd())",
+            "path.basename(__dirname)",
+            "Path.cwd().name",
+        ] {
+            assert!(asks_for_folder_name(code.as_bytes()), "{code}");
+        }
         let others = ["$(notdir $(SOURCES)) $(CURDIR)", "basename $0; pwd", "basename"];
         assert_eq!(others.map(|code| asks_for_folder_name(code.as_bytes())), [false; 3]);
     }

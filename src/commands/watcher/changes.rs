@@ -322,6 +322,7 @@ impl Watcher<'_> {
             && !self.is_own_change(dir)
         {
             self.add_other_input(Input::at(Kind::Existence, dir, &self.question.dirs));
+            self.add_other_input(Input::writable(dir, &self.question.dirs));
         }
         if kind == PathKind::Ignored || self.was_absent.contains_key(path) {
             return;

@@ -10,6 +10,7 @@
 //! - `times` adds the times themselves, where those comparisons are unknown;
 //! - `skipping` says whether it would leave its files alone in a second run;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
+//! - `searches` finds the searches that would pass other directories elsewhere;
 //! - `reports` finds the places to which a check was asked to write;
 //! - `code` finds out whether a part has run code of the project;
 //! - `recipes` says what its own generated files were made from, with `own_work`.
@@ -25,6 +26,7 @@ mod own_work;
 mod portable;
 mod recipes;
 mod reports;
+mod searches;
 mod skipping;
 mod times;
 mod updates;
@@ -84,6 +86,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) makefiles: HashSet<PathBuf>,
     /// The other files whose content counts, except downloaded packages.
     pub(in crate::commands) read_outside: Vec<PathBuf>,
+    /// Those among them that lie beside the workspace and are not installed, such as `../lib`.
+    pub(in crate::commands) neighbors: Vec<PathBuf>,
     /// The texts that it read from files which it then changed or removed.
     pub(in crate::commands) former_texts: FormerTexts,
     /// The code and the settings that a test file has got from its runner.
@@ -197,7 +201,7 @@ impl Watcher<'_> {
             inputs,
             doubt,
             left,
-            if_failed: self.conditions_of_failure(),
+            if_failed: self.conditions_of_failure(&written),
             updates: self.reasons_for_updates(),
             hidden: self.hidden_inputs(&hidden),
             builds_outside_checks: self.builds_outside_checks,
@@ -210,6 +214,7 @@ impl Watcher<'_> {
             variable_lists: [self.variable_lists(), self.relocated_scripts(&inside)].concat(),
             read: self.searched_files(inside),
             makefiles: self.makefiles(),
+            neighbors: self.neighbors(&outside),
             read_outside: self.searched_outside(outside),
             former_texts: std::mem::take(&mut self.former_texts),
             served_code: std::mem::take(&mut self.of_test_file.served_code),
@@ -240,7 +245,7 @@ impl Watcher<'_> {
 
     /// A build may fail because its directory is damaged or has another owner. That is no input,
     /// so it must be unchanged, unless the build has got as far as a test.
-    fn conditions_of_failure(&self) -> Inputs {
+    fn conditions_of_failure(&self, written: &[PathBuf]) -> Inputs {
         let (dirs, mut conditions) = (&self.question.dirs, self.orders_of_outdated_targets());
         if !self.processes.units.iter().any(|unit| unit.is_test) {
             let found = self.cache_files.iter().filter(|path| {
@@ -252,6 +257,10 @@ impl Watcher<'_> {
                 conditions.extend(paths.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
             }
         }
+        // A replay removes an outdated list of failed tests only within the workspace.
+        let lists = self.files_about_last_run(written);
+        let kept = lists.iter().filter(|path| !path.starts_with(&dirs.workspace));
+        conditions.extend(kept.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
         conditions
     }
 

@@ -86,7 +86,8 @@ impl Watcher<'_> {
 
     /// Examines the index of any repository, if git is about to read it.
     pub(super) fn note_index(&mut self, path: &Path, access: Access) {
-        if access == Access::Read && path.ends_with("index") && self.is_git() && path.is_file() {
+        let is_index = path.ends_with("index") || path.ends_with("index.lock");
+        if access == Access::Read && is_index && self.is_git() && path.is_file() {
             self.has_untracked_cache |= repository::has_untracked_cache(path);
         }
     }

@@ -19,6 +19,7 @@ use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
 use crate::commands::key::input::Input;
 use crate::commands::key::question::Question;
+use crate::commands::repository;
 use crate::commands::workspace::environment::Environment;
 use crate::memo::state::BaseDirs;
 use crate::observe::{Process, Program};
@@ -85,6 +86,12 @@ pub(super) struct Unit<'a> {
     pub(super) is_test: bool,
     /// The directory that `job_folder` names, if it is a build script.
     pub(super) script_folder: Option<PathBuf>,
+}
+
+impl Unit<'_> {
+    pub(super) fn has_used(&self, used: &Use) -> bool {
+        self.known_uses.contains(used)
+    }
 }
 
 pub(super) struct Tool<'a> {
@@ -345,22 +352,10 @@ impl<'a> Processes<'a> {
         let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
         let executable = program.executable.clone();
         let mut traits = Traits { executable, compiler: parent.compiler, ..Traits::default() };
-        if let Some(tool) = self.units[unit].parent.and_then(|it| self.units[it].tool.as_ref()) {
-            let folder = tool.build.job_folder.as_deref().and_then(variable);
-            let mut scripts = tool.profile.parts.iter().filter(|it| it.kind == PartKind::Script);
-            let is_script = scripts.any(|rule| rule.is_child(&program.path));
-            let beside = folder.and_then(|it| Path::new(it).parent()?.canonicalize().ok());
-            self.job_folders.extend(beside.map(|beside| (beside, unit)));
-            let mut tests = tool.profile.parts.iter().filter(|rule| rule.kind == PartKind::Test);
-            let is_test = tests.any(|rule| rule.is_child(&program.path));
-            self.units[unit].is_test |= is_test;
-            if is_script {
-                self.units[unit].script_folder =
-                    folder.and_then(|it| Path::new(it).canonicalize().ok());
-            }
-        }
+        self.classify_job(unit, program);
         let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
-        traits.is_helper = self.tools(unit).any(|it| it.is_helper(name, args));
+        traits.is_helper = self.tools(unit).any(|it| it.is_helper(name, args))
+            && is_installed_binary(program, self.dirs);
         traits.overwrites_outputs = traits.is_helper;
         let mut profiles = self.profiles.of(&[&names[0], &names[1]], args);
         // A compiler vouches for the programs that it starts, which are large to search.
@@ -376,7 +371,8 @@ impl<'a> Processes<'a> {
                 traits.first_probe = RefCell::new(Some(folder.into()));
             }
             traits.compiles |= profile.compiles;
-            traits.refreshes_index |= profile.has_any(&profile.refreshes_index, own_args);
+            traits.refreshes_index |= profile.has_any(&profile.refreshes_index, own_args)
+                && repository::uses_usual_index(&program.env);
             if let Some(rule) = profile.parts.iter().find(|rule| rule.drives(parent.compiler)) {
                 (traits.compiler, traits.is_driver) = (Some(rule), true);
             }
@@ -406,6 +402,26 @@ impl<'a> Processes<'a> {
         (Rc::new(traits), unit)
     }
 
+    /// If `unit` is a job of a build tool, notes whether the program is a test or a build script.
+    fn classify_job(&mut self, unit: UnitId, program: &Program) {
+        let Some(tool) = self.units[unit].parent.and_then(|it| self.units[it].tool.as_ref()) else {
+            return;
+        };
+        let is = |kind| {
+            tool.profile.parts.iter().any(|rule| rule.kind == kind && rule.is_child(&program.path))
+        };
+        let (is_test, is_script) = (is(PartKind::Test), is(PartKind::Script));
+        let name = tool.build.job_folder.as_deref();
+        let variable = program.env.iter().find(|(it, _)| name.is_some_and(|name| it == name));
+        let folder = variable.map(|(_, value)| Path::new(value));
+        let beside = folder.and_then(|it| it.parent()?.canonicalize().ok());
+        self.job_folders.extend(beside.map(|beside| (beside, unit)));
+        self.units[unit].is_test |= is_test;
+        if is_script {
+            self.units[unit].script_folder = folder.and_then(|it| it.canonicalize().ok());
+        }
+    }
+
     fn add_unit(&mut self, parent: UnitId, tool: Option<Tool<'a>>) -> UnitId {
         let (id, began_after) = (self.units.len(), self.units[parent].uses.len());
         self.units[parent].children.push(id);
@@ -419,6 +435,12 @@ impl<'a> Processes<'a> {
         });
         id
     }
+}
+
+/// Whether a program is no script, and none of the project's.
+fn is_installed_binary(program: &Program, dirs: &BaseDirs) -> bool {
+    !program.executable.starts_with(&dirs.workspace)
+        && program.path.canonicalize().is_ok_and(|it| it == program.executable)
 }
 
 /// Whether it is only by the name of a script of the project that a program has this profile, as

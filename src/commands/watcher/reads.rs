@@ -8,7 +8,7 @@ use super::versions::{self, Version};
 use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
 use crate::commands::config::aliases;
 use crate::commands::config::patterns::any_matches;
-use crate::commands::config::profile::{Contents, GitUse, Targets};
+use crate::commands::config::profile::{Contents, GitUse, Profile, Targets};
 use crate::commands::key::input::{self, Input, Kind};
 use crate::commands::key::locations;
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
@@ -122,9 +122,8 @@ impl Watcher<'_> {
                 .extend([Input::new(Kind::Variable, "TERM").now(&self.question.dirs)]);
         }
         // CMake looks for packages beside each directory of the `PATH`.
-        if name == b"CMakeLists.txt"
-            && self.processes.traits().profiles.iter().any(|profile| profile.compares_times)
-        {
+        let configures = |it: &&Profile| it.compares_times && any_matches(&it.signs, name);
+        if self.processes.traits().profiles.iter().any(configures) {
             self.add_other_input(Input::new(Kind::Variable, "PATH"));
         }
         self.track_access(path, Exposure::Content);
@@ -151,7 +150,9 @@ impl Watcher<'_> {
                 {
                     self.processes.add_use(|| Use::Path(path.into()));
                 }
-                if locations::is_named_after_workspace(path, &self.question.dirs) {
+                if locations::is_named_after_workspace(path, &self.question.dirs)
+                    && !self.continues_search(path)
+                {
                     self.track_workspace_name();
                 }
                 if self.is_changed(path) {
@@ -173,6 +174,14 @@ impl Watcher<'_> {
         if self.accessed.len() + self.listed.len() > MAX_INPUTS {
             self.mark_unrecordable(Unrecordable::TooManyInputs);
         }
+    }
+
+    /// Whether a path beside the workspace has a name that was looked for in the workspace before.
+    /// `../yarn.lock` is then not named after a checkout called `yarn`.
+    fn continues_search(&self, path: &Path) -> bool {
+        let workspace = &self.question.dirs.workspace;
+        path.parent() == workspace.parent()
+            && path.file_name().is_some_and(|it| self.accessed.contains_key(&workspace.join(it)))
     }
 
     /// Whether the current process is a build tool, and `path` has the name of one of its settings.
@@ -345,7 +354,9 @@ impl Watcher<'_> {
         let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);
         // Only build tools, runners and tests are trusted to pass over a cache. A check may also
         // start a program such as `grep -r`, which does not.
-        let runs_tests = traits.profiles.iter().any(|it| it.interprets || !it.checks.is_empty())
+        let is_runner =
+            |it: &&Profile| it.interprets || !it.checks.is_empty() || !it.launches.is_empty();
+        let runs_tests = traits.profiles.iter().any(is_runner)
             || self.processes.units[self.processes.unit()].is_test
             || self.question.is_implicit();
         let is_trusted = self.is_in_check() && runs_tests || self.processes.tool().is_some();

@@ -163,6 +163,12 @@ impl<'a> Rules<'a> {
             && !self.is_in(&self.scratch, path)
     }
 
+    /// The root of the build tool's cache that contains `path`.
+    pub(crate) fn built_cache_root<'p>(&self, path: &'p Path) -> Option<&'p Path> {
+        let (_, below) = self.cache_of(path).filter(|(it, _)| it.contents == Contents::Built)?;
+        path.ancestors().nth(below.iter().count())
+    }
+
     fn built_cache_of(&self, path: &Path) -> Option<&'a Cache> {
         self.cache_of(path).map(|(cache, _)| cache).filter(|it| it.contents == Contents::Built)
     }

@@ -20,6 +20,7 @@ from .paths import Paths
 from .processes import Processes
 from .runners import Runners
 from .scripts import Scripts
+from .searches import Searches
 from .sources import Sources
 from .target import Target
 from .times import Times
@@ -31,6 +32,6 @@ from .writers import Writers
 
 __all__ = [
     "Adopted", "Beside", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Kept", "Moments",
-    "Neighbors", "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Sources",
-    "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
+    "Neighbors", "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Searches",
+    "Sources", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
 ]

@@ -18,8 +18,9 @@ class One(unittest.TestCase):
 
 
 class Unseen(Case):
-    def is_green(self, command):
-        return self.shell(f'exec "$EVALMESH" ran {command}', RUN=f"{EVALMESH} run").status == 0
+    def is_green(self, command, under=""):
+        line = f'exec {under} "$EVALMESH" ran {command}'
+        return self.shell(line, RUN=f"{EVALMESH} run").status == 0
 
     def check_edit_behind_bytecode(self, settings, **variables):
         self.checkout(unit_test(1) | settings)
@@ -60,6 +61,46 @@ class Unseen(Case):
         self.passes("./job")
         under = """unshare --mount sh -c 'mount --bind -o ro out out && exec "$@"' sh"""
         self.assert_fails_as_bare("./job", under=under)
+
+    @needs("root", "unshare")
+    def test_the_directory_of_an_ignored_file_has_become_read_only(self):
+        settings = {"evalmesh.toml": 'ignore = ["*.log"]\n'}
+        self.checkout(settings | {"out/kept": "", "job": sh("echo ok > out/a.log")})
+        self.passes("./job")
+        under = """unshare --mount sh -c 'mount --bind -o ro out out && exec "$@"' sh"""
+        self.assert_fails_as_bare("./job", under=under)
+
+    @needs("cargo")
+    def test_target_is_a_link_to_a_disk_that_is_gone(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        self.passes("cargo test -q")
+        self.prepare("rm -r target")
+        self.assertTrue(self.is_green("cargo test -q"))
+        self.prepare("ln -s ../gone target")
+        self.assertFalse(self.is_green("cargo test -q"))
+        self.assert_fails_as_bare("cargo test -q")
+
+    @needs("root", "setpriv")
+    def test_a_recipe_copies_a_read_only_file(self):
+        self.checkout({"out/kept": "", "Makefile": "test:\n\tcp title out/title\n"})
+        self.prepare("chmod 444 title")
+        under = "setpriv --bounding-set=-dac_override"
+        self.passes("make test", under=under)
+        self.assertFalse(self.is_green("make test", under))
+        self.assert_fails_as_bare("make test", under=under)
+
+    def test_a_script_of_the_project_has_the_name_of_a_helper(self):
+        install = sh("[ -e .env ] && exit 1", "echo A=1 > .env")
+        self.checkout({"install": install, "Makefile": "setup:\n\t./install\n"})
+        self.passes("make setup")
+        self.assert_fails_as_bare("make setup")
+
+    def test_a_generated_script_climbs_to_the_system(self):
+        job = sh('echo "\\$(dirname \\$0)/$(realpath --relative-to=. /usr/bin/true)" > start')
+        for name in ["first", "deeper/second"]:
+            self.checkout({"job": job}, name)
+            self.passes("./job")
+            self.prepare("sh ./start")
 
     def test_a_recipe_makes_a_link_with_cp(self):
         self.checkout({"Makefile": "test:\n\tcp -s title link\n"})

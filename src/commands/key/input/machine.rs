@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::path::Path;
 use std::{fs, io};
 
 use super::{
     EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, KERNEL, KERNEL_SETTING,
     MODIFIED, MOUNT, NAMED_PARENTS, OTHER_COPY, OUTPUT_FILE, OUTPUT_WIDTH, PARENT, PROCESSOR,
-    SANDBOX, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, WRITABLE, encoded_time, entry_modified,
-    two_paths,
+    SANDBOX, USABLE_CACHE, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, WRITABLE, encoded_time,
+    entry_modified, two_paths,
 };
 use crate::commands::key::locations::{self, Location};
 use crate::commands::key::{confinement, libraries, software, texts, way};
@@ -49,11 +50,10 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             ]
         }
         _ if let Some(name) = name.strip_prefix(WRITABLE) => {
-            let path = dirs.path(name.as_bytes());
-            // A broken link is refused too.
-            let is_refused = path.symlink_metadata().is_ok()
-                && rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_err();
-            vec![path.is_dir().into(), is_refused.into()]
+            Writable::at(&dirs.path(name.as_bytes())).encoded()
+        }
+        _ if let Some(name) = name.strip_prefix(USABLE_CACHE) => {
+            vec![is_usable_cache(&dirs.path(name.as_bytes())).into()]
         }
         _ if let Some(names) = name.strip_prefix(OTHER_COPY) => {
             let paths = two_paths(names.as_bytes(), dirs);
@@ -73,6 +73,33 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         }
         _ => name.strip_prefix(libraries::INPUT_PREFIX).map(libraries::entries).unwrap_or_default(),
     }
+}
+
+/// What decides whether a file can be written at a path, or in it. The default is that of a missing
+/// path, and of a file that can be written.
+#[derive(Default)]
+pub(super) struct Writable {
+    is_dir: bool,
+    /// A broken link is refused too.
+    is_refused: bool,
+}
+
+impl Writable {
+    fn at(path: &Path) -> Self {
+        let is_refused = path.symlink_metadata().is_ok()
+            && rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err();
+        Self { is_dir: path.is_dir(), is_refused }
+    }
+
+    pub(super) fn encoded(&self) -> Vec<u8> {
+        vec![self.is_dir.into(), self.is_refused.into()]
+    }
+}
+
+/// Whether a directory is writable, or else the nearest parent that it would be made in.
+fn is_usable_cache(dir: &Path) -> bool {
+    let nearest = dir.ancestors().find(|it| it.symlink_metadata().is_ok());
+    nearest.map(Writable::at).is_some_and(|it| it.is_dir && !it.is_refused)
 }
 
 /// The [`width`] of stdout and stderr.

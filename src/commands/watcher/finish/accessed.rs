@@ -31,8 +31,10 @@ impl Watcher<'_> {
             inputs.extend(self.input_for(path, accessed));
         }
         inputs.extend(self.places_of_blind_writes());
+        inputs.extend(self.overwritable_files());
         inputs.extend(self.fixed_temporary_paths());
         inputs.extend(self.parents_of_changes());
+        inputs.extend(self.usable_caches());
         inputs.extend(self.ways_to_real_paths());
         Ok(inputs)
     }
@@ -83,13 +85,23 @@ impl Watcher<'_> {
                 Ok(entry) if entry.is_symlink() && changed.was_opened => {
                     Some((Input::at(Kind::State, path, dirs), changed.before))
                 }
-                // A replay checks this by itself, but a verdict does not.
-                Ok(entry) if entry.is_file() && !self.question.is_implicit() => {
-                    Some(Input::written_file(path, dirs))
-                }
                 _ => None,
             }
         })
+    }
+
+    /// That files can be written, where their former modes are no inputs. A replay checks this by
+    /// itself, but a verdict does not.
+    fn overwritable_files(&self) -> impl Iterator<Item = (Input, Digest)> {
+        let lacks_mode = |path: &&PathBuf| {
+            let accessed = self.accessed.get(*path);
+            accessed.is_none_or(|it| self.exposure_of_output(path, it) < Exposure::Metadata)
+        };
+        let changed = self.changed.keys().filter(|_| !self.question.is_implicit());
+        let files = changed.filter(|path| {
+            self.rules.is_restored(path) && path.symlink_metadata().is_ok_and(|it| it.is_file())
+        });
+        files.filter(lacks_mode).map(|path| Input::written_file(path, &self.question.dirs))
     }
 
     /// The temporary paths that the command has made and left, and that its next run would find.
@@ -132,6 +144,18 @@ impl Watcher<'_> {
             let entry = (!self.question.is_implicit()).then(|| Input::writable(dir, dirs));
             entry.into_iter().chain([Input::at(Kind::Existence, dir, dirs)]).map(|it| it.now(dirs))
         })
+    }
+
+    /// A build tool fails if it cannot write to its cache, as after a build by another user.
+    fn usable_caches(&self) -> Inputs {
+        let dirs = &self.question.dirs;
+        let mut roots: Vec<&Path> = Vec::new();
+        for path in self.cache_files.iter().filter(|_| !self.question.is_implicit()) {
+            if roots.last().is_none_or(|root| !path.starts_with(root)) {
+                roots.extend(self.rules.built_cache_root(path));
+            }
+        }
+        roots.into_iter().map(|root| Input::usable_cache(root, dirs).now(dirs)).collect()
     }
 
     /// Returns `None` if the answer does not depend on the path after all.

@@ -1,6 +1,7 @@
 //! Finds the code of the project, and whether a part has run any. A whole command has the sources
 //! among its inputs, and searches them for the names of variables. A part has only the code.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::Read;
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::commands::config::part::PartKind;
 use crate::commands::config::profile::{Build, Targets};
+use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::texts::{is_in_venv, read_searched_text};
 use crate::commands::key::variables;
 use crate::commands::watcher::processes::Use;
@@ -41,6 +43,19 @@ impl Watcher<'_> {
         };
         read.retain(|path| !(self.rules.is_download(path) && is_of_tool(path)));
         read
+    }
+
+    /// See [`super::Observed::neighbors`].
+    pub(super) fn neighbors(&self, outside: &[PathBuf]) -> Vec<PathBuf> {
+        let dirs = &self.question.dirs;
+        let install_dirs = LazyCell::new(|| self.question.install_dirs());
+        let is_neighbor = |path: &&PathBuf| {
+            Input::at(Kind::State, path, dirs).relative_alias(dirs).is_some()
+                && !self.rules.is_installed(path)
+                && !self.rules.is_download(path)
+                && !install_dirs.iter().any(|dir| path.starts_with(dir))
+        };
+        outside.iter().filter(is_neighbor).cloned().collect()
     }
 
     /// The files that make or ninja have read themselves, except the system's. An included script

@@ -8,6 +8,7 @@ use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::{ChangedPath, Watcher, exists};
+use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 use crate::memo::state::{self, SEPARATOR};
 
@@ -53,12 +54,18 @@ impl Watcher<'_> {
 
     /// Covers the entries that listings leave out. Whether each existed before the run becomes an
     /// input, because `ls; echo > new` prints something else the second time. Checks and programs
-    /// that overwrite their outputs are trusted to pass over those in a listing.
+    /// that overwrite their outputs are trusted to pass over those in a listing. For caches, see
+    /// `Listing::tells_caches`.
     pub(super) fn add_listed_changes(&self, inputs: &mut Inputs) {
         for (path, changed) in self.listed_changes() {
-            let listing = path.parent().and_then(|dir| self.listed.get(dir));
-            let is_lenient = self.question.is_check || listing.is_some_and(|it| it.is_lenient);
-            if !is_lenient && self.rules.is_restored(path) {
+            let Some(listing) = path.parent().and_then(|dir| self.listed.get(dir)) else {
+                continue;
+            };
+            let counts = match self.rules.kind(path) {
+                PathKind::Cache(_) => listing.tells_caches,
+                _ => !self.question.is_check && !listing.is_lenient,
+            };
+            if counts {
                 let input = Input::at(Kind::Existence, path, &self.question.dirs);
                 inputs.insert(input, input::existence(changed.before));
             }

@@ -1,10 +1,8 @@
 //! Keeps what differs between equal checkouts out of the inputs: their paths in installed files,
 //! the names of their parent folders, and the text of the `PATH`.
 
-use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use crate::commands::key::confinement;
@@ -60,9 +58,8 @@ impl Watcher<'_> {
     /// Adds the inputs that depend on where the checkout and the programs are, and on a sandbox.
     pub(super) fn add_surroundings(&self, inputs: &mut Inputs) {
         let dirs = &self.question.dirs;
-        if inputs.contains_key(&Input::new(Kind::Machine, WORKSPACE_BY_NAME))
-            || self.accessed.keys().any(|it| self.rules.is_per_checkout(it) && it.is_file())
-        {
+        inputs.extend(self.implied_inputs().into_values().flatten());
+        if inputs.contains_key(&Input::new(Kind::Machine, WORKSPACE_BY_NAME)) {
             inputs.extend([Input::location(Location::Workspace).now(dirs)]);
         }
         if !confinement::of_process().is_empty() {
@@ -75,12 +72,9 @@ impl Watcher<'_> {
         inputs.extend(self.searches.keys().filter_map(|name| self.program(name)));
         let path = &self.question.search_path;
         let is_changed = |name| path.real_folders().any(|it| self.is_own_change(&it.join(name)));
-        if path.is_exposed(|dir| self.listed.contains_key(dir))
-            || self.searches.keys().any(is_changed)
-        {
+        if self.searches.keys().any(is_changed) {
             inputs.extend([Input::new(Kind::Variable, "PATH").now(dirs)]);
         }
-        inputs.extend(self.upward_searches().map(|name| Input::new(Kind::Above, name).now(dirs)));
     }
 
     /// The input for a search on the `PATH`.
@@ -92,21 +86,5 @@ impl Watcher<'_> {
             )
             .now(&self.question.dirs),
         )
-    }
-
-    /// The names that the command looked for in every parent folder. A deeper checkout has more.
-    fn upward_searches(&self) -> impl Iterator<Item = &[u8]> {
-        let workspace = &self.question.dirs.workspace;
-        let parents: Vec<_> = workspace.ancestors().skip(1).collect();
-        let outside = self.accessed.keys().filter(|path| !path.starts_with(workspace));
-        let outside: HashSet<_> = outside.map(PathBuf::as_path).collect();
-        let names = outside.iter().filter_map(|path| path.strip_prefix(parents.first()?).ok());
-        let is_searched = |name: &&Path| {
-            parents.len() > 1
-                && name.file_name().is_some()
-                && parents.iter().all(|parent| outside.contains(&*parent.join(name)))
-        };
-        let names: Vec<_> = names.filter(is_searched).map(|it| it.as_os_str().as_bytes()).collect();
-        names.into_iter()
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::listings::Listings;
 use super::own_work::OwnWork;
+use super::searches::Implied;
 use crate::commands::config::profile::Contents;
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::watcher::processes::{UnitId, Use};
@@ -24,6 +25,7 @@ impl Watcher<'_> {
         let own_work = LazyCell::new(|| OwnWork::of(self));
         let mut own_sources = HashMap::new();
         let generators = self.generator_jobs();
+        let implied = LazyCell::new(|| self.implied_inputs());
         for path in written {
             let kind = self.rules.kind(&path);
             let counts = matches!(kind, PathKind::Ordinary | PathKind::Cache(Contents::Built));
@@ -58,6 +60,8 @@ impl Watcher<'_> {
                         self.sources_of(*unit, listings)
                     }
                 });
+                let sources =
+                    sources.chain(writers.iter().flat_map(|it| self.implied_by(*it, &implied)));
                 let own = writers.iter().filter_map(|unit| own_sources.get(unit)?.clone());
                 let prerequisites =
                     writers.iter().flat_map(|it| self.prerequisites_of(*it, listings));
@@ -73,6 +77,18 @@ impl Watcher<'_> {
             generated.files.push((path, Origin::Built(recipe)));
         }
         Generated { recipes: builder.built, ..generated }
+    }
+
+    /// The inputs that follow from the uses of a job.
+    fn implied_by(&self, unit: UnitId, implied: &Implied) -> Inputs {
+        let units = &self.processes.units;
+        if units[unit].tool.is_some() {
+            return Inputs::new();
+        }
+        let job = self.subtree(unit);
+        let of_job =
+            implied.iter().filter(|(used, _)| job.iter().any(|it| units[*it].has_used(used)));
+        of_job.flat_map(|(_, inputs)| inputs.clone()).collect()
     }
 
     /// The further sources of a unit among the command's own changes. `None` if one is lost.

@@ -97,7 +97,7 @@ impl Observer {
             Some(Address::Netlink) => {
                 let header = data_ptr.and_then(|it| self.memory.read_u64(pid, it).ok().flatten());
                 if header.is_some_and(changes_network) {
-                    sink.on_untracked(Untracked::Network);
+                    sink.on_untracked(Untracked::Device);
                 }
             }
             Some(Address::Internet(ip, port)) => {

@@ -1,0 +1,148 @@
+"""A command searches directories, and would find something else in another place or run."""
+
+import sys
+import tempfile
+
+from .support import Case, crate, needs, sh, write
+
+# Like a linter, it takes the nearest file of settings, and may stop at the home directory.
+LINT = sh("""dir=$(pwd -P)
+while :; do
+    for name in .lintrc lint.toml; do [ -f "$dir/$name" ] && exec cat "$dir/$name"; done
+    [ -z "$dir" ] || [ "$dir" = "${STOP:-}" ] && exec echo default
+    dir=${dir%/*}
+done""")
+COMMIT = "git -c user.name=a -c user.email=a@example.org commit --quiet --message=a"
+
+
+class Searches(Case):
+    def assert_lints(self, expected_by_checkout, **variables):
+        for name, expected in expected_by_checkout.items():
+            self.checkout({"lint": LINT}, name)
+            done = self.passes("./lint", HOME=f"{self.base}/home", **variables)
+            self.assertEqual(done.stdout, f"{expected}\n", name)
+
+    def test_settings_in_the_home_apply_to_the_checkouts_in_it(self):
+        write(self.base, {"home/.lintrc": "home\n"})
+        self.assert_lints({"out/app": "default", "home/app": "home", "other/app": "default"})
+
+    def test_settings_in_the_home_do_not_apply_outside(self):
+        write(self.base, {"home/.lintrc": "home\n"})
+        self.assert_lints({"home/src/app": "home", "out/src/app": "default"})
+
+    def test_nearer_settings_hide_those_in_the_home(self):
+        write(self.base / "home", {".lintrc": "home\n", "a/.lintrc": "a\n", "b/lint.toml": "b\n"})
+        self.assert_lints({"home/app": "home", "home/a/app": "a", "home/b/app": "b"})
+
+    def test_a_search_that_ends_at_the_home_is_longer_in_a_deeper_checkout(self):
+        write(self.base, {"home/a/lint.toml": "a\n"})
+        self.assert_lints({"home/app": "default", "home/a/b/app": "a"}, STOP=f"{self.base}/home")
+
+    def test_checkouts_in_the_home_share_its_settings(self):
+        write(self.base, {"home/.lintrc": "home\n"})
+        for name, is_replayed in [("home/src/first", False), ("home/src/second", True)]:
+            self.checkout({"lint": LINT}, name)
+            done = self.passes("./lint", HOME=f"{self.base}/home")
+            self.assertEqual(done.is_replayed, is_replayed, done)
+
+    def test_a_checkout_has_the_name_of_its_tool(self):
+        for name, is_replayed in [("lint", False), ("second", True)]:
+            self.checkout({"lint": LINT}, name)
+            self.assertEqual(self.passes("./lint").is_replayed, is_replayed)
+
+    def build_warm(self, files, **variables):
+        """Records an answer of a build that has skipped its script. Returns its files."""
+        self.checkout(files)
+        self.passes("cargo test -q", **variables)
+        edit = {"src/lib.rs": files["src/lib.rs"] + "// edited\n"}
+        self.write(edit)
+        self.passes("cargo test -q", **variables)
+        return files | edit
+
+    @needs("cargo")
+    def test_a_skipped_build_script_has_searched_all_parents(self):
+        files = self.build_warm(crate({
+            "build.rs": """fn main() { println!("cargo:rerun-if-changed=build.rs");
+let found = std::env::current_dir().unwrap().ancestors().any(|it| it.join("tool.cfg").exists());
+println!("cargo:rustc-env=FOUND={found}") }\n""",
+            "src/lib.rs": '#[test] fn probe() { assert_eq!(env!("FOUND"), "false") }\n',
+        }))
+        write(self.base, {"deep/tool.cfg": ""})
+        self.checkout(files, "deep/" * (len(self.base.parts) + 2) + "second")
+        self.assert_fails_as_bare("cargo test -q")
+
+    @needs("cargo")
+    def test_a_skipped_build_script_has_listed_the_path(self):
+        write(self.base, {"empty/none": "", "old/tool-14": "", "new/tool-17": ""})
+        path = f"{self.base}/empty:{self.base}/old:{self.env['PATH']}"
+        # It spells the name so that no search finds it, as if it came from a registry.
+        self.build_warm(crate({
+            "build.rs": """fn main() { println!("cargo:rerun-if-changed=build.rs");
+let path = std::env::var_os("path".to_uppercase()).unwrap();
+let entries = std::env::split_paths(&path).flat_map(std::fs::read_dir).flatten().flatten();
+let mut names = entries.map(|it| it.file_name().into_string().unwrap());
+println!("cargo:rustc-env=TOOL={}", names.find(|it| it.starts_with("tool-")).unwrap()) }\n""",
+            "src/lib.rs": '#[test] fn probe() { assert_eq!(env!("TOOL"), "tool-14") }\n',
+        }), PATH=path)
+        self.prepare("rm -r target")
+        self.assert_fails_as_bare("cargo test -q", PATH=f"{self.base}/new:{path}")
+
+    def test_a_script_adds_to_a_listed_directory_that_is_not_restored(self):
+        temporary = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp"))
+        write(self.base, {"home/.cache/app/0": ""})
+        write(self.base / temporary, {"0": ""})
+        self.checkout({"job": sh('count=$(ls "$1" | wc -l)', 'echo "$count" | tee "$1/$count"')})
+        for place in [temporary, f"{self.base}/home/.cache/app"]:
+            for count in [1, 2]:
+                done = self.passes(f"./job {place}", HOME=f"{self.base}/home")
+                self.assertEqual(done.stdout, f"{count}\n")
+
+    def test_a_check_searches_a_directory_before_python_leaves_its_cache_there(self):
+        self.checkout({
+            "src/one.py": "# SPDX\n",
+            "Makefile": f"""check:\n\ttest -z "$$(grep -rL SPDX src)"
+\t{sys.executable} -c "import src.one"\n""",
+        })
+        self.passes("make check")
+        self.assert_fails_as_bare("make check")
+
+    def test_a_hook_gets_the_index_of_its_commit(self):
+        hook = sh('exec "$EVALMESH" run git diff --cached --check')
+        self.checkout({})
+        self.prepare(f'rm evalmesh.toml && "$EVALMESH" init && git add --all && {COMMIT}')
+        self.write({"title": "a trailing space \n", ".git/hooks/pre-commit": hook})
+        self.assertIn("trailing whitespace", self.shell(f"{COMMIT} --all").stderr)
+
+    def test_a_hook_has_the_lock_file_for_its_index(self):
+        self.checkout({
+            "Makefile": 'check:\n\t! git status --porcelain | grep "^ M"\n', "one": "", "two": ""})
+        self.prepare(COMMIT)
+        hook = sh('"$EVALMESH" run make -s check >/dev/null', 'echo "status $?"', "exit 1")
+        self.write({"one": "edited", "two": "edited", ".git/hooks/pre-commit": hook})
+        self.env |= {"GIT_AUTHOR_DATE": "2020-01-01T00:00:00Z", "GIT_OPTIONAL_LOCKS": "0"}
+        self.assertIn("status 0", self.shell(f"{COMMIT} --all").stderr)
+        self.assertIn("status 2", self.shell(f"{COMMIT} --include one").stderr)
+
+    def test_the_address_of_a_remote_does_not_explain_the_name_of_a_clone(self):
+        for name in ["shop", "shop-fix"]:
+            self.checkout({"job": sh("git rev-parse --show-toplevel | sed 's,.*/,,'")}, name)
+            self.prepare("git remote add origin ../shop.git")
+            self.assertEqual(self.passes("./job").stdout, f"{name}\n")
+
+    def test_a_neighbor_reads_an_ambient_variable(self):
+        write(self.base, {"tools/check": sh('test "$BUILD_ID" = 1')})
+        self.checkout({})
+        self.passes("../tools/check", BUILD_ID="1")
+        self.assert_fails_as_bare("../tools/check", BUILD_ID="2")
+
+    def test_a_replayed_failure_is_on_the_list_of_its_runner(self):
+        cache = self.base / "cache"
+        profile = f"""[[profile]]\nprograms = ["runner"]\nchecks = ["*"]
+caches = [{{ paths = ["{cache}"], last_run = ["failed"] }}]\n"""
+        write(self.base, {"cache/failed": ""})
+        runner = sh(f"cat broken > {cache}/failed", "! grep -q . broken")
+        self.checkout({"evalmesh.toml": profile, "runner": runner})
+        for broken in ["one", "one", "", "one"]:
+            self.write({"broken": broken})
+            self.observed("./runner")
+        self.assertEqual((cache / "failed").read_text(), "one")
