@@ -31,6 +31,7 @@ mod probes;
 mod processes;
 mod reads;
 mod resolve;
+mod skipped_tests;
 pub(super) mod terminal;
 mod test_file;
 mod toolchain;
@@ -65,7 +66,7 @@ use self::test_file::OfTestFile;
 use self::toolchain::Toolchain;
 use self::versions::Version;
 use self::warnings::Warnings;
-use super::config::profile::Profile;
+use super::config::profile::{Cache, Profile};
 use super::key::input;
 use super::key::input::{INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH};
 use super::key::locations::Location;
@@ -180,6 +181,8 @@ pub(super) struct Watcher<'a> {
     toolchain: Toolchain,
     /// See [`Self::has_only_notices`]. It is set when the output is taken.
     is_quiet_compiler: bool,
+    /// See [`Self::caches_with_hits`]. It is set then too.
+    hit_caches: Vec<&'a Cache>,
     /// What the outputs of its parts depend on.
     hidden: Hidden,
     /// Whether a compiler or part has run for more than a check.
@@ -247,6 +250,8 @@ struct Listing {
     tells_git: bool,
     /// The same for the caches of tools among its entries.
     tells_caches: bool,
+    /// Whether only interpreters have listed it, as they do to find a module.
+    is_for_imports: bool,
 }
 
 /// A path that the command changed.
@@ -482,6 +487,7 @@ impl<'a> Watcher<'a> {
             precompiled: Precompiled::default(),
             toolchain: Toolchain::System,
             is_quiet_compiler: false,
+            hit_caches: Vec::new(),
             hidden: Hidden::default(),
             builds_outside_checks: false,
             executed: FastSet::default(),

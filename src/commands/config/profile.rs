@@ -152,6 +152,10 @@ pub(crate) struct Cache {
     pub(crate) reports: Vec<String>,
     /// Patterns of command lines, variables and texts that may turn warnings into errors.
     pub(crate) strict_with: Vec<String>,
+    /// Texts in the output that show that the result of a test has come from this cache.
+    pub(crate) hit_marks: Vec<String>,
+    /// Texts in the project's files with which such a result may be outdated.
+    pub(crate) untracked_with: Vec<String>,
 }
 
 /// Installed files that contain the checkout's path only to lead to other files in it.

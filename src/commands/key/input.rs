@@ -123,6 +123,12 @@ impl Input {
         Self { kind, name: dirs.portable_name(path).into() }
     }
 
+    /// The input for a search through the parents. It may skip the home directory if the file there
+    /// is used in any case.
+    pub(crate) fn above(name: &[u8], skips_home: bool) -> Self {
+        Self::new(Kind::Above, if skips_home { [name, b"~"].join(&SEPARATOR) } else { name.into() })
+    }
+
     /// The input that ties an answer to where a directory is.
     pub(crate) fn location(location: Location) -> Self {
         Self::new(Kind::Machine, if location == Location::Home { HOME } else { WORKSPACE })
@@ -242,7 +248,9 @@ impl Input {
             Kind::PackageScope => {
                 package_scope::fingerprint(&path()).unwrap_or_else(|| of_state(&path()))
             }
-            Kind::Above => of_parents(OsStr::from_bytes(&self.name), dirs),
+            Kind::Above => {
+                of_parents(OsStr::from_bytes(self.subject()), self.details().next().is_some(), dirs)
+            }
             Kind::Program => search_path::current().fingerprint(&self.name, dirs),
             Kind::Glob => {
                 let found = Glob::try_from(format!("./{}", text())).map(|it| matching(&it, dirs));
@@ -288,7 +296,7 @@ impl Input {
     /// at a fixed place or next to the workspace. In another clone these are different files, and
     /// both must match. An input is *near* if it shares a directory other than `/` with the
     /// workspace. The workspace's ancestors are not near, though their listings are. Nor are hidden
-    /// entries of the home directory, where tools keep their files.
+    /// entries of the home directory, where tools keep their files, except a project's `.env`.
     pub(crate) fn relative_alias(&self, dirs: &BaseDirs) -> Option<Self> {
         let (name, exclusions) = self.name.split_at(self.subject().len());
         let path = dirs.path(name);
@@ -298,6 +306,7 @@ impl Input {
         let is_ancestor = below.is_empty() && self.kind != Kind::Listing;
         // The workspace itself may be in such an entry, as in `~/.agent/worktrees`.
         let is_hidden_in_home = name.starts_with(b"~/.")
+            && !name.starts_with(b"~/.env")
             && dirs.home.as_ref().is_some_and(|home| home.starts_with(shared));
         if levels == 0 || shared.parent().is_none() || is_ancestor || is_hidden_in_home {
             return None;
@@ -472,8 +481,9 @@ fn of_relocatable(path: &Path, dropped_lines: &[&[u8]], dirs: &BaseDirs) -> Dige
     lines.fold(Key::new("relocatable").and(of_type(path)), Key::with).finish()
 }
 
-fn of_parents(name: &OsStr, dirs: &BaseDirs) -> Digest {
+fn of_parents(name: &OsStr, skips_home: bool, dirs: &BaseDirs) -> Digest {
     let parents = dirs.workspace.ancestors().skip(1);
+    let parents = parents.filter(|dir| !skips_home || dirs.home.as_deref() != Some(dir));
     let states = parents.map(|dir| of_state(&dir.join(name))).filter(|it| !is_absent(*it));
     states.fold(Key::new("parents"), Key::and).finish()
 }

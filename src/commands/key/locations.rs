@@ -105,6 +105,22 @@ pub(crate) fn named_parents(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
     named
 }
 
+/// The way from a file to the workspace below it, if its text names a directory on that way.
+/// Relative patterns such as `app/gen.py` apply only to some checkouts.
+pub(crate) fn named_way(text: &[u8], file: &Path, dirs: &BaseDirs) -> Vec<u8> {
+    let way = file.parent().and_then(|dir| dirs.workspace.strip_prefix(dir).ok());
+    let is_named = |name: &[u8]| {
+        memchr::memmem::find_iter(text, name).any(|at| {
+            let (before, after) = (text[..at].last(), text.get(at + name.len()));
+            let is_line =
+                [before, after].iter().all(|it| it.is_none_or(|it| b"\r\n/".contains(it)));
+            is_line || after == Some(&b'/') && !before.is_some_and(|it| is_name_byte(*it))
+        })
+    };
+    let way = way.filter(|way| way.iter().any(|name| is_named(name.as_encoded_bytes())));
+    way.map(|way| way.as_os_str().as_encoded_bytes().to_owned()).unwrap_or_default()
+}
+
 /// Whether a text has a directory's path other than on the way to something in it.
 pub(crate) fn names_by_itself(text: &[u8], path: &[u8]) -> bool {
     memchr::memmem::find_iter(text, path).any(|at| {
@@ -229,11 +245,12 @@ pub(crate) fn climbs_to_root(text: &[u8], dirs: &BaseDirs) -> bool {
     })
 }
 
-/// Whether text ends with the absolute path of a directory other than `/`, and a slash.
+/// Whether the last word is the absolute path of a directory with a slash, perhaps after an option.
 fn ends_with_directory(text: &[u8]) -> bool {
     let word = text.rsplit(|byte| !is_name_byte(*byte) && *byte != b'/').next().unwrap_or_default();
-    let path = memchr::memchr(b'/', word).map_or(&[][..], |start| &word[start..]);
-    path.len() > 1 && path.ends_with(b"/") && Path::new(OsStr::from_bytes(path)).is_dir()
+    let start = if word.starts_with(b"-") { memchr::memchr(b'/', word) } else { Some(0) };
+    let path = &word[start.unwrap_or_default()..];
+    matches!(path, [b'/', .., b'/']) && Path::new(OsStr::from_bytes(path)).is_dir()
 }
 
 /// Whether a path has too many parts to be in a text by chance.
@@ -295,6 +312,16 @@ mod tests {
     }
 
     #[test]
+    fn settings_above_a_checkout_name_the_way_to_it() {
+        let dirs = BaseDirs { workspace: "/me/code/app".into(), home: Some("/me".into()) };
+        let named = |text: &str, file| named_way(text.as_bytes(), Path::new(file), &dirs);
+        assert_eq!(named("files = 'code/app/*.js'", "/me/.rc"), b"code/app");
+        assert_eq!(named("build\napp\n", "/me/code/.ignore"), b"app");
+        assert_eq!(named("mail = app@code.org, my-app/", "/me/.rc"), b"");
+        assert_eq!(named("code/app/", "/me/.config/rc"), b"");
+    }
+
+    #[test]
     fn a_parent_is_not_found_on_the_way_to_the_workspace() {
         let dirs = BaseDirs { workspace: "/srv/ci/one/app".into(), home: Some("/me".into()) };
         let texts = ["/srv/ci/one/app/a.c", "/srv/ci/one/app-data", "/srv/ci/two", "/srv/other"];
@@ -325,7 +352,12 @@ mod tests {
     fn a_relative_path_climbs_to_the_root_if_it_leads_to_something_there() {
         let dirs = BaseDirs { workspace: "/me/app".into(), home: None };
         let climbs = |text: &str| climbs_to_root(text.as_bytes(), &dirs);
-        for text in ["tool -> ../../usr/bin", "$ORIGIN/../../usr", "$(dirname $0)/../../usr"] {
+        for text in [
+            "tool -> ../../usr/bin",
+            "$ORIGIN/../../usr",
+            "./lib/../../usr",
+            "$(dirname $0)/../../usr",
+        ] {
             assert!(climbs(text), "{text}");
         }
         for text in ["../usr/bin", "../../usr/not-there.h", "-L/usr/lib/../../usr/bin"] {

@@ -144,11 +144,16 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let is_read = move |name: &&str| {
         let before = &line[..name.as_ptr().addr() - line.as_ptr().addr()];
-        let call = before.trim_end_matches(['"', '\'', '(', '[', '{', '!', '.', ' ']);
+        let call = before.trim_end_matches(['"', '\'', '(', '[', '{', '!', '?', '.', ' ']);
         let callee = call.rsplit(|c| !is_name_char(c) && !".:".contains(c)).next().unwrap_or(call);
         let is_argument = before[call.len()..].contains(['"', '\'', '.']);
         let is_expanded = EXPANSIONS.iter().any(|start| before.ends_with(start));
-        if is_expanded || tested_in(line) == Some(name) {
+        let after = line[before.len() + name.len()..].trim_start_matches(['"', '\'']);
+        let is_member = [" in os.environ", " not in os.environ", " in process.env"]
+            .iter()
+            .any(|it| after.starts_with(it));
+        let is_unpacked = before.contains('{') && after.contains("} = process.env");
+        if is_expanded || is_member || is_unpacked || tested_in(line) == Some(name) {
             return true;
         }
         if line[before.len()..].starts_with("ENV{") {
@@ -228,6 +233,9 @@ mod tests {
             "option_env!(\"NAME\")",
             "if (process.env.NAME) throw 'OTHER'",
             "os.Getenv(\"NAME\")",
+            "if 'NAME' in os.environ: OTHER",
+            "const { NAME } = process.env",
+            "process.env?.NAME",
         ] {
             assert_eq!(read_in(line).collect::<Vec<_>>(), ["NAME"], "{line}");
         }

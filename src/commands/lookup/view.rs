@@ -142,7 +142,7 @@ impl View {
                 let path = dirs.path(&input.name);
                 path.ancestors().find(|it| mounts.contains_key(*it)).map(Path::to_owned)
             } else if input.kind == Kind::Above {
-                let name = OsStr::from_bytes(&input.name);
+                let name = OsStr::from_bytes(input.subject());
                 let mut paths = dirs.workspace.ancestors().skip(1).map(|dir| dir.join(name));
                 paths.find(|path| covers.contains_key(path))
             } else {

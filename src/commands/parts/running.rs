@@ -117,7 +117,7 @@ impl Running {
                 return Err(Unrecordable::LeftRunning);
             }
             let (cost, output) = (watcher.cost().shared(share), watcher.take_output());
-            let mut observed = watcher.finish()?;
+            let mut observed = watcher.finish(code == 0)?;
             if let Some(what) = observed.not_understood {
                 return Err(Unrecordable::NotUnderstood(what));
             }

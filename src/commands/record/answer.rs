@@ -55,6 +55,8 @@ pub(crate) struct Answer {
     pub(crate) always_runs: Option<String>,
     /// Why it is only held against other runs, and not recorded.
     pub(crate) unfit: Option<Unrecordable>,
+    /// See [`mentions::Mentions::withheld`].
+    pub(crate) withheld: Vec<String>,
 }
 
 /// The instructions for replaying a reply.
@@ -172,7 +174,7 @@ impl Answer {
             temporary_paths: observed.temporary_paths,
             start: Start::default(),
             tools: OfTools {
-                variables: observed.tool_variables,
+                variables: [&observed.tool_variables[..], &mentions.withheld].concat(),
                 hidden,
                 updates: observed.updates,
             },
@@ -194,7 +196,15 @@ impl Answer {
             facts: Facts::default(),
         };
         let Observed { doubt, always_runs, .. } = observed;
-        Ok(Self { reply, inputs, for_replay, doubt, always_runs, unfit: None })
+        Ok(Self {
+            reply,
+            inputs,
+            for_replay,
+            doubt,
+            always_runs,
+            unfit: None,
+            withheld: mentions.withheld,
+        })
     }
 }
 
@@ -241,7 +251,9 @@ fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
         while let Some(rest) = name.strip_prefix(b"../") {
             name = rest;
         }
-        if input::is_absent(*fingerprint) && inputs.contains_key(&Input::new(Kind::Above, name)) {
+        if input::is_absent(*fingerprint)
+            && [false, true].iter().any(|it| inputs.contains_key(&Input::above(name, *it)))
+        {
             continue;
         }
         let path = dirs.path(&input.name);

@@ -13,6 +13,7 @@ use foldhash::fast::RandomState;
 use memchr::memmem;
 
 use super::composed::Composed;
+use super::idioms::{asks_for_folder_name, examines_path, split_makefile};
 use super::linked;
 use super::secrets::{self, MIN_VALUE_LEN};
 use crate::commands::config::part::{PartKind, PartRule};
@@ -57,6 +58,8 @@ pub(crate) struct Mentions {
     pub(crate) for_replay: Inputs,
     /// The probed files of which nothing suggests that more than their type was asked for.
     pub(crate) only_probed: Vec<PathBuf>,
+    /// The variables that `evalmesh.toml` has withheld, and that a file which was read names.
+    pub(crate) withheld: Vec<String>,
 }
 
 /// `written` has the contents of the command's files, and their names and link targets.
@@ -151,6 +154,7 @@ pub(crate) fn find(
     Ok(Mentions {
         inputs: found.into_iter().map(|input| input.now(dirs)).collect(),
         for_replay: for_replay.into_iter().map(|input| input.now(dirs)).collect(),
+        withheld: names.withheld.into_iter().collect(),
         only_probed: names.probed.into_values().flatten().collect(),
     })
 }
@@ -230,6 +234,9 @@ struct Names<'a> {
     question: &'a Question,
     measuring_words: &'a [String],
     variables: BTreeSet<String>,
+    /// The withheld variables, except ambient ones, and those of them that were named.
+    unlisted: Vec<String>,
+    withheld: BTreeSet<String>,
     composed: Composed<'a>,
     /// The name of the workspace, until it is found in an argument or in a file of the project.
     unexplained_name: Option<&'a [u8]>,
@@ -249,7 +256,18 @@ impl<'a> Names<'a> {
         let name = question.dirs.workspace.file_name().map(OsStr::as_encoded_bytes);
         let unexplained_name = name.filter(|name| name.len() >= MIN_WORKSPACE_NAME_LEN);
         let (variables, composed) = (BTreeSet::new(), Composed::new(&question.dirs));
-        Self { question, measuring_words, variables, composed, unexplained_name, probed }
+        let mut unlisted = question.unlisted_variables();
+        unlisted.retain(|name| !question.project.profiles().is_ambient(name));
+        Self {
+            question,
+            measuring_words,
+            variables,
+            unlisted,
+            withheld: BTreeSet::new(),
+            composed,
+            unexplained_name,
+            probed,
+        }
     }
 
     /// Searches the project's files that the command read. Returns the inputs that are no names.
@@ -340,6 +358,7 @@ impl<'a> Names<'a> {
     fn add_own_file(&mut self, path: &Path, text: &[u8]) -> Option<Input> {
         let relative = self.question.dirs.portable_name(path);
         self.unexplained_name.take_if(|name| has_word(&relative, name));
+        self.withheld.extend(self.unlisted.extract_if(.., |name| variables::has_word(text, name)));
         // Settings name a `README.md` without asking for its size.
         if !is_setting(path) {
             self.add_files(text);
@@ -432,7 +451,8 @@ fn named_outside(files: &[PathBuf], dirs: &BaseDirs, composed: &mut Composed<'_>
         if is_setting(path)
             && !is_installed
             && text.len() <= MAX_SETTINGS_BYTES
-            && text.contains(&b'/')
+            && (text.contains(&b'/')
+                || path.parent().is_some_and(|it| dirs.workspace.starts_with(it)))
         {
             let name = [NAMED_PARENTS.as_bytes(), &dirs.portable_name(path)].concat();
             found.push(Input::new(Kind::Machine, name));
@@ -441,76 +461,9 @@ fn named_outside(files: &[PathBuf], dirs: &BaseDirs, composed: &mut Composed<'_>
     found
 }
 
-/// The code of a makefile, and the lines that are certainly comments. A `#` is text in a recipe, in
-/// a `define`, and within a call that is continued from the line before.
-fn split_makefile(text: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    // It may read itself.
-    if ["$(file", "${file"].iter().any(|call| memmem::find(text, call.as_bytes()).is_some()) {
-        return (text.to_vec(), Vec::new());
-    }
-    let (mut code, mut comments) = (Vec::new(), Vec::new());
-    let mut open_defines = 0_usize;
-    let mut is_continued = false;
-    for line in text.split_inclusive(|byte| *byte == b'\n') {
-        if line.starts_with(b"#") && open_defines == 0 && !is_continued {
-            comments.extend(line);
-        } else {
-            code.extend(line);
-            if line.split(u8::is_ascii_whitespace).any(|word| word == b"define") {
-                open_defines += 1;
-            } else if line.trim_ascii_end() == b"endef" && !is_continued {
-                open_defines = open_defines.saturating_sub(1);
-            }
-        }
-        is_continued = line.trim_ascii_end().ends_with(b"\\");
-    }
-    (code, comments)
-}
-
 /// The words of a text that could be names of files.
 fn file_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|byte| !byte.is_ascii_alphanumeric() && !matches!(byte, b'_' | b'.' | b'-'))
-}
-
-/// Whether code takes the name of its directory, as in `$(notdir $(CURDIR))`. The outputs do not
-/// show that if the project has the same name.
-fn asks_for_folder_name(code: &[u8]) -> bool {
-    const IDIOMS: [&str; 8] = [
-        "cwd().name",
-        "__file__).parent.name",
-        "__file__).resolve().parent.name",
-        "PWD##*/",
-        "/, ,$(CURDIR)",
-        "pwd | xargs basename",
-        "notdir $(abspath .)",
-        "notdir $(realpath .)",
-    ];
-    const DIRECTORIES: [&str; 8] =
-        ["CURDIR", "MAKEFILE_LIST", "PWD", "pwd", "cwd", "getcwd", "__dirname", "toplevel"];
-    const ON_THE_WAY: [&str; 12] = [
-        "shell", "os", "process", "patsubst", "dir", "abspath", "realpath", "lastword", "git",
-        "rev", "parse", "show",
-    ];
-    let takes_directory = |at: usize| {
-        let statement = code[at..].split(|byte| b";\n".contains(byte)).next().unwrap_or_default();
-        let mut arguments = variables::words(statement).skip(1);
-        arguments
-            .find(|word| !ON_THE_WAY.contains(word))
-            .is_some_and(|it| DIRECTORIES.contains(&it))
-    };
-    IDIOMS.iter().any(|idiom| memmem::find(code, idiom.as_bytes()).is_some())
-        || ["notdir", "basename"]
-            .iter()
-            .flat_map(|it| memmem::find_iter(code, it))
-            .any(takes_directory)
-}
-
-/// Whether code reads the `PATH` for more than to extend it, which names it twice in a line.
-fn examines_path(code: &[u8]) -> bool {
-    String::from_utf8_lossy(code).lines().any(|line| {
-        variables::words(line.as_bytes()).filter(|word| *word == "PATH").count() == 1
-            && variables::read_in(line).any(|name| name == "PATH")
-    })
 }
 
 /// The inputs for what these texts show of the `PATH`: its folders, or where a program was found.
@@ -573,21 +526,5 @@ mod tests {
             assert!(has_in_any_width(text, b"/src/app"));
             assert!(!has_in_any_width(text, b"/src/lib"));
         }
-    }
-
-    #[test]
-    fn the_name_of_the_current_directory_is_told_from_that_of_a_file() {
-        for code in [
-            "$(notdir $(CURDIR))",
-            "$(basename \"$PWD\")",
-            "basename $(git rev-parse --show-toplevel)",
-            "path.basename(process.cwd())",
-            "path.basename(__dirname)",
-            "Path.cwd().name",
-        ] {
-            assert!(asks_for_folder_name(code.as_bytes()), "{code}");
-        }
-        let others = ["$(notdir $(SOURCES)) $(CURDIR)", "basename $0; pwd", "basename"];
-        assert_eq!(others.map(|code| asks_for_folder_name(code.as_bytes())), [false; 3]);
     }
 }

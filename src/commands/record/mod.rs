@@ -3,6 +3,7 @@
 pub(super) mod answer;
 mod composed;
 pub(super) mod files;
+mod idioms;
 mod linked;
 pub(super) mod mentions;
 pub(super) mod restore;

@@ -9,10 +9,10 @@ use crate::commands::config::part::PartKind;
 use crate::commands::config::profile::Profile;
 use crate::commands::key::input;
 use crate::commands::key::input::{
-    ALL_VARIABLES, HOST_NAME, INPUT_WIDTH, Input, Inputs, KERNEL, Kind, OUTPUT_WIDTH, PROCESSOR,
+    ALL_VARIABLES, HOST_NAME, INPUT_WIDTH, Input, Inputs, KERNEL, Kind, OUTPUT_WIDTH,
 };
-use crate::commands::key::libraries;
 use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::workspace::rules::PathKind;
 use crate::observe::{Access, EventSink};
 
 /// What follows from the tools that a command has started, for a command around it.
@@ -64,26 +64,10 @@ impl<'a> Watcher<'a> {
                 Kind::Listing => self.on_access(&path, Access::List),
                 Kind::Attributes => self.on_access(&path, Access::LinkAttributes),
                 Kind::Above | Kind::Program | Kind::Glob => self.add_other_input(input.clone()),
-                Kind::Machine if input.name == PROCESSOR => self.track_processor(),
-                Kind::Machine if input.name == input::WORKSPACE_BY_NAME => {
-                    self.track_workspace_name()
-                }
                 Kind::Variable if input.name == "PATH" => self.add_other_input(input.clone()),
-                Kind::Machine
-                    if input.name == input::WAY_OUT || input.name == input::EXCLUSIONS =>
-                {
-                    self.add_other_input(input.clone())
-                }
-                Kind::Machine if input.name == input::INDEX => self.add_other_input(input.clone()),
                 Kind::Machine if input.name == OUTPUT_WIDTH => self.on_terminal_size(true),
                 Kind::Machine if input.name == INPUT_WIDTH => self.on_terminal_size(false),
-                Kind::Machine
-                    if [libraries::INPUT_PREFIX, input::KERNEL_SETTING, input::MOUNT]
-                        .iter()
-                        .any(|prefix| input.name.starts_with(prefix.as_bytes())) =>
-                {
-                    self.add_other_input(input.clone());
-                }
+                Kind::Machine if !input.is_derived_property() => self.adopt_property(input),
                 Kind::Machine | Kind::Variable | Kind::Order => {}
             }
             // Somebody outside the command may have edited it since the lookup.
@@ -98,6 +82,16 @@ impl<'a> Watcher<'a> {
             if differs && !self.is_own_change(&path) {
                 self.mark_unrecordable(Unrecordable::ChangedDuringRun(path));
             }
+        }
+    }
+
+    fn adopt_property(&mut self, input: &Input) {
+        // The next run provides such a directory by itself.
+        let is_provided = input.as_writable(&self.question.dirs).is_some_and(|path| {
+            self.is_own_change(&path) || matches!(self.kind(&path), PathKind::Cache(_))
+        });
+        if !is_provided {
+            self.add_other_input(input.clone());
         }
     }
 

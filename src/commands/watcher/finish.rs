@@ -131,6 +131,7 @@ impl Watcher<'_> {
     /// Takes what the command printed.
     pub(in crate::commands) fn take_output(&mut self) -> Output {
         self.is_quiet_compiler = self.has_only_notices(&self.output);
+        self.hit_caches = self.caches_with_hits();
         std::mem::take(&mut self.output)
     }
 
@@ -156,10 +157,14 @@ impl Watcher<'_> {
     }
 
     /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.
-    pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
+    pub(in crate::commands) fn finish(
+        mut self,
+        is_success: bool,
+    ) -> Result<Observed, Unrecordable> {
         let dirs = &self.question.dirs;
         self.check_trusted_files()?;
         self.note_remaining_leftovers();
+        self.count_files_of_skipped_tests();
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = self.direct_inputs()?;
         let temporary = self.free_temporary_paths();
@@ -201,7 +206,11 @@ impl Watcher<'_> {
             inputs,
             doubt,
             left,
-            if_failed: self.conditions_of_failure(&written),
+            if_failed: if is_success {
+                Inputs::new()
+            } else {
+                self.conditions_of_failure(&written)
+            },
             updates: self.reasons_for_updates(),
             hidden: self.hidden_inputs(&hidden),
             builds_outside_checks: self.builds_outside_checks,
@@ -243,19 +252,24 @@ impl Watcher<'_> {
         Ok((inputs, listings))
     }
 
-    /// A build may fail because its directory is damaged or has another owner. That is no input,
-    /// so it must be unchanged, unless the build has got as far as a test.
+    /// A tool may fail because its cache is damaged or has another owner. That is no input, so it
+    /// must be unchanged. A build that has got as far as a test is exempt.
     fn conditions_of_failure(&self, written: &[PathBuf]) -> Inputs {
         let (dirs, mut conditions) = (&self.question.dirs, self.orders_of_outdated_targets());
-        if !self.processes.units.iter().any(|unit| unit.is_test) {
-            let found = self.cache_files.iter().filter(|path| {
-                self.rules.kind(path).is_built() || self.rules.is_validated_in_build(path)
-            });
-            for path in found.chain(&self.bookkeeping).filter(|it| !self.is_new(it) && exists(it)) {
-                let behind_link = path.read_link().map(|target| path.with_file_name(target));
-                let paths = behind_link.iter().chain([path]);
-                conditions.extend(paths.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
+        let has_built = self.processes.units.iter().any(|unit| unit.is_test);
+        let may_be_damaged = |path: &&PathBuf| {
+            if self.rules.kind(path).is_built() || self.rules.is_validated_in_build(path) {
+                !has_built
+            } else {
+                path.is_file()
             }
+        };
+        let found = self.cache_files.iter().filter(may_be_damaged);
+        let found = found.chain(self.bookkeeping.iter().filter(|_| !has_built));
+        for path in found.filter(|it| !self.is_new(it) && exists(it)) {
+            let behind_link = path.read_link().map(|target| path.with_file_name(target));
+            let paths = behind_link.iter().chain([path]);
+            conditions.extend(paths.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
         }
         // A replay removes an outdated list of failed tests only within the workspace.
         let lists = self.files_about_last_run(written);

@@ -173,6 +173,28 @@ impl<'a> Rules<'a> {
         self.cache_of(path).map(|(cache, _)| cache).filter(|it| it.contents == Contents::Built)
     }
 
+    pub(crate) fn caches(&self) -> impl Iterator<Item = &'a Cache> {
+        self.caches.iter().map(|(_, cache)| *cache)
+    }
+
+    /// Whether a tool keeps its downloads below this entry of the home directory, and no variable
+    /// has moved them. It then reads its settings there, wherever the checkout is.
+    pub(crate) fn is_home_of_tool(&self, name: &OsStr) -> bool {
+        let is_below = |pattern: &String| {
+            let mut names = pattern.split('/');
+            names.next() == Some("~")
+                && names.next().is_some_and(|it| name == it)
+                && names.next().is_some()
+        };
+        let is_moved = |pattern: &String| {
+            let variable = pattern.strip_prefix('$').and_then(|it| it.split('/').next());
+            let dir = variable.and_then(|it| self.question.variable(it)).map(PathBuf::from);
+            dir.is_some() && dir != self.question.dirs.home.as_ref().map(|home| home.join(name))
+        };
+        let mut lists = self.applied.iter().map(|profile| &profile.downloads);
+        lists.any(|list| list.iter().any(is_below) && !list.iter().any(is_moved))
+    }
+
     /// The names that caches have in `dir`, whether or not they are there.
     pub(crate) fn cache_names(&self, dir: &Path) -> Vec<&OsStr> {
         let names = self.caches.iter().filter_map(|(place, _)| place.name_in(dir));

@@ -6,6 +6,7 @@ test sees what its parts do.
 
 from .adopted import Adopted
 from .beside import Beside
+from .caches import Caches
 from .directories import Directories
 from .flags import Flags
 from .forgiven import Forgiven
@@ -31,7 +32,8 @@ from .ways import Ways
 from .writers import Writers
 
 __all__ = [
-    "Adopted", "Beside", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Kept", "Moments",
-    "Neighbors", "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts", "Searches",
-    "Sources", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
+    "Adopted", "Beside", "Caches", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Kept",
+    "Moments", "Neighbors", "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts",
+    "Searches", "Sources", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways",
+    "Writers",
 ]

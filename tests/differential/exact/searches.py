@@ -38,6 +38,38 @@ class Searches(Case):
         write(self.base, {"home/a/lint.toml": "a\n"})
         self.assert_lints({"home/app": "default", "home/a/b/app": "a"}, STOP=f"{self.base}/home")
 
+    def test_a_search_that_stops_anywhere_is_longer_in_a_deeper_checkout(self):
+        write(self.base, {"code/a/lint.toml": "a\n"})
+        self.assert_lints({"code/app": "default", "code/a/b/app": "a"}, STOP=f"{self.base}/code")
+
+    def test_settings_above_a_checkout_name_the_way_to_it(self):
+        write(self.base, {"code/.ignore": "first\n"})
+        check = sh('place=$(pwd -P)', 'grep -qx "${place##*/}" ../.ignore')
+        self.checkout({"check": check}, "code/first")
+        self.passes("./check")
+        self.checkout({"check": check}, "code/second")
+        self.assert_fails_as_bare("./check")
+
+    def test_the_env_file_beside_a_checkout_is_in_the_home(self):
+        write(self.base / "home", {".env": "real\n", "trees/.env": "test\n"})
+        for name, expected in [("home/app", "real\n"), ("home/trees/app", "test\n")]:
+            self.checkout({}, name)
+            self.assertEqual(self.passes("cat ../.env", HOME=f"{self.base}/home").stdout, expected)
+
+    @needs("cargo")
+    def test_the_settings_in_the_home_of_cargo_apply_to_all_checkouts(self):
+        write(self.base, {"home/.cargo/config.toml": "[build]\njobs = 1\n"})
+        self.env |= {"HOME": f"{self.base}/home", "CARGO_HOME": f"{self.base}/home/.cargo"}
+        for name, is_replayed in [("home/src/app", False), ("out/app", True)]:
+            self.checkout(crate({"src/lib.rs": ""}), name)
+            done = self.passes("cargo check -q")
+            self.assertEqual(done.is_replayed, is_replayed, done)
+
+    def test_a_script_that_imports_a_module_is_replayed_at_once(self):
+        self.checkout({"main.py": "import other", "other.py": ""})
+        for is_replayed in [False, True]:
+            self.assertEqual(self.passes(f"{sys.executable} main.py").is_replayed, is_replayed)
+
     def test_checkouts_in_the_home_share_its_settings(self):
         write(self.base, {"home/.lintrc": "home\n"})
         for name, is_replayed in [("home/src/first", False), ("home/src/second", True)]:

@@ -133,6 +133,13 @@ std::env::var("CI_JOB_ID").unwrap().parse().unwrap() }\n""",
         self.assertIn("found", done.stdout, done)
 
     @needs("make")
+    def test_a_pass_and_its_replay_say_that_a_named_variable_is_withheld(self):
+        self.checkout({"evalmesh.toml": 'variables = ["PATH"]\n', "job": sh('test -z "$STRICT"')})
+        for is_replayed in [False, True]:
+            done = self.passes("./job", STRICT="1", OTHER="1")
+            self.assertEqual(done.is_replayed, is_replayed)
+            self.assertIn("does not list them: STRICT\n", done.stderr)
+
     def test_init_finds_a_variable_of_ifdef(self):
         makefile = "ifdef APP_MODE\nWORD = found\nendif\nall:\n\t@echo $(WORD)\n"
         self.check_variable_after_init({"Makefile": makefile}, "make")

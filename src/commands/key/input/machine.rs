@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::{
-    EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, KERNEL, KERNEL_SETTING,
-    MODIFIED, MOUNT, NAMED_PARENTS, OTHER_COPY, OUTPUT_FILE, OUTPUT_WIDTH, PARENT, PROCESSOR,
-    SANDBOX, USABLE_CACHE, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, WRITABLE, encoded_time,
-    entry_modified, two_paths,
+    CAPTURE, EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, Input, KERNEL,
+    KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, OTHER_COPY, OUTPUT_FILE, OUTPUT_WIDTH, PARENT,
+    PROCESSOR, SANDBOX, USABLE_CACHE, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, WRITABLE,
+    encoded_time, entry_modified, two_paths,
 };
 use crate::commands::key::locations::{self, Location};
 use crate::commands::key::{confinement, libraries, software, texts, way};
@@ -63,8 +63,10 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             entry_modified(&dirs.path(name.as_bytes())).map(encoded_time).unwrap_or_default()
         }
         _ if let Some(file) = name.strip_prefix(NAMED_PARENTS) => {
-            let text = texts::read_searched_text(&dirs.path(file.as_bytes()));
-            locations::named_parents(&text.unwrap_or_default(), dirs)
+            let file = dirs.path(file.as_bytes());
+            let text = texts::read_searched_text(&file).unwrap_or_default();
+            [locations::named_parents(&text, dirs), locations::named_way(&text, &file, dirs)]
+                .concat()
         }
         _ if let Some(setting) = name.strip_prefix(KERNEL_SETTING) => {
             // The name may come from another machine, and must not lead elsewhere.
@@ -72,6 +74,23 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             path.and_then(|path| fs::read(path).ok()).unwrap_or_default()
         }
         _ => name.strip_prefix(libraries::INPUT_PREFIX).map(libraries::entries).unwrap_or_default(),
+    }
+}
+
+impl Input {
+    /// Whether it is a property that a command's watcher derives from its other inputs, its output
+    /// or its own process. Any other one passes from a part to its whole as it is.
+    pub(crate) fn is_derived_property(&self) -> bool {
+        let names =
+            [CAPTURE, HOME, HOST_NAME, IGNORED_SIGNALS, KERNEL, OUTPUT_FILE, SANDBOX, WORKSPACE];
+        let prefixes = [MODIFIED, NAMED_PARENTS, OTHER_COPY, PARENT];
+        names.iter().any(|name| self.name == name.as_bytes())
+            || prefixes.iter().any(|prefix| self.name.starts_with(prefix.as_bytes()))
+    }
+
+    /// The path of an [`Input::writable`].
+    pub(crate) fn as_writable(&self, dirs: &BaseDirs) -> Option<PathBuf> {
+        self.name.strip_prefix(WRITABLE.as_bytes()).map(|name| dirs.path(name))
     }
 }
 

@@ -141,8 +141,8 @@ impl Watcher<'_> {
             .into_iter()
             .filter(|dir| !self.is_own_change(dir) && !self.rules.holds_cache(dir));
         kept.flat_map(move |dir| {
-            let entry = (!self.question.is_implicit()).then(|| Input::writable(dir, dirs));
-            entry.into_iter().chain([Input::at(Kind::Existence, dir, dirs)]).map(|it| it.now(dirs))
+            [Input::writable(dir, dirs), Input::at(Kind::Existence, dir, dirs)]
+                .map(|it| it.now(dirs))
         })
     }
 

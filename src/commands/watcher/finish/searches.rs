@@ -34,10 +34,12 @@ impl Watcher<'_> {
         for search in upward_searches(&accessed, &dirs.workspace, dirs.home.as_deref()) {
             let name = search.name.as_os_str().as_bytes();
             let start = || Use::Path(dirs.workspace.with_file_name(search.name).into());
-            add(start(), Input::new(Kind::Above, name));
+            let skips_home =
+                search.name.iter().next().is_some_and(|it| self.rules.is_home_of_tool(it));
+            add(start(), Input::above(name, skips_home));
             // In a deeper checkout, a nearer directory may have a file with another of the names
             // that the tool accepts. So this one must be found at the same distance.
-            if search.last.parent().is_some() && exists(&search.last.join(search.name)) {
+            if Some(search.last) == dirs.home.as_deref() && exists(&search.last.join(search.name)) {
                 let levels = dirs.workspace.iter().count() - search.last.iter().count();
                 add(start(), Input::new(Kind::Existence, [&b"../".repeat(levels), name].concat()));
             }
@@ -46,14 +48,14 @@ impl Watcher<'_> {
     }
 }
 
-/// A name that was looked for in each parent of the workspace, up to `/` or the home directory.
+/// A name that was looked for in each parent of the workspace, up to `last`.
 #[derive(Debug, PartialEq, Eq)]
 struct Search<'a> {
     name: &'a Path,
     last: &'a Path,
 }
 
-/// A search that ends anywhere else is covered by [`Input::relative_alias`].
+/// A search that finds its file below `/` and the home is covered by [`Input::relative_alias`].
 fn upward_searches<'a>(
     accessed: &HashSet<&'a Path>,
     workspace: &'a Path,
@@ -67,8 +69,9 @@ fn upward_searches<'a>(
         let last = parent.ancestors().take_while(has_name).last()?;
         // One directory alone shows no search.
         let is_search = last != parent || has_name(&workspace);
-        let is_complete = last.parent().is_none() || Some(last) == home;
-        (is_search && is_complete).then_some(Search { name, last })
+        let is_covered =
+            || last.parent().is_some() && Some(last) != home && exists(&last.join(name));
+        (is_search && !is_covered()).then_some(Search { name, last })
     };
     names.filter(|name| name.file_name().is_some()).filter_map(search).collect()
 }
@@ -78,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_passes_each_parent_up_to_the_root_or_the_home() {
+    fn a_search_passes_two_or_more_directories_in_a_row() {
         for (workspace, accessed, last) in [
             ("/me/src/app", &["/me/src/.rc", "/me/.rc", "/.rc"][..], Some("/")),
             ("/me/src/app", &["/me/src/.rc", "/me/.rc"], Some("/me")),
@@ -86,7 +89,7 @@ mod tests {
             ("/app", &["/app/.rc", "/.rc"], Some("/")),
             ("/me/app", &["/me/.rc"], None),
             ("/me/src/app", &["/me/src/app/.rc", "/me/.rc"], None),
-            ("/me/src/app", &["/me/src/app/.rc", "/me/src/.rc"], None),
+            ("/me/src/app", &["/me/src/app/.rc", "/me/src/.rc"], Some("/me/src")),
         ] {
             let paths = accessed.iter().map(Path::new).collect();
             let found = upward_searches(&paths, Path::new(workspace), Some(Path::new("/me")));

@@ -1,0 +1,93 @@
+//! Recognizes common constructs in the text of makefiles and scripts.
+
+use memchr::memmem;
+
+use crate::commands::key::variables;
+
+/// The code of a makefile, and the lines that are certainly comments. A `#` is text in a recipe, in
+/// a `define`, and within a call that is continued from the line before.
+pub(super) fn split_makefile(text: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    // It may read itself.
+    if ["$(file", "${file"].iter().any(|call| memmem::find(text, call.as_bytes()).is_some()) {
+        return (text.to_vec(), Vec::new());
+    }
+    let (mut code, mut comments) = (Vec::new(), Vec::new());
+    let mut open_defines = 0_usize;
+    let mut is_continued = false;
+    for line in text.split_inclusive(|byte| *byte == b'\n') {
+        if line.starts_with(b"#") && open_defines == 0 && !is_continued {
+            comments.extend(line);
+        } else {
+            code.extend(line);
+            if line.split(u8::is_ascii_whitespace).any(|word| word == b"define") {
+                open_defines += 1;
+            } else if line.trim_ascii_end() == b"endef" && !is_continued {
+                open_defines = open_defines.saturating_sub(1);
+            }
+        }
+        is_continued = line.trim_ascii_end().ends_with(b"\\");
+    }
+    (code, comments)
+}
+
+/// Whether code takes the name of its directory, as in `$(notdir $(CURDIR))`. The outputs do not
+/// show that if the project has the same name.
+pub(super) fn asks_for_folder_name(code: &[u8]) -> bool {
+    const IDIOMS: [&str; 8] = [
+        "cwd().name",
+        "__file__).parent.name",
+        "__file__).resolve().parent.name",
+        "PWD##*/",
+        "/, ,$(CURDIR)",
+        "pwd | xargs basename",
+        "notdir $(abspath .)",
+        "notdir $(realpath .)",
+    ];
+    const DIRECTORIES: [&str; 8] =
+        ["CURDIR", "MAKEFILE_LIST", "PWD", "pwd", "cwd", "getcwd", "__dirname", "toplevel"];
+    const ON_THE_WAY: [&str; 12] = [
+        "shell", "os", "process", "patsubst", "dir", "abspath", "realpath", "lastword", "git",
+        "rev", "parse", "show",
+    ];
+    let takes_directory = |at: usize| {
+        let statement = code[at..].split(|byte| b";\n".contains(byte)).next().unwrap_or_default();
+        let mut arguments = variables::words(statement).skip(1);
+        arguments
+            .find(|word| !ON_THE_WAY.contains(word))
+            .is_some_and(|it| DIRECTORIES.contains(&it))
+    };
+    IDIOMS.iter().any(|idiom| memmem::find(code, idiom.as_bytes()).is_some())
+        || ["notdir", "basename"]
+            .iter()
+            .flat_map(|it| memmem::find_iter(code, it))
+            .any(takes_directory)
+}
+
+/// Whether code reads the `PATH` for more than to extend it, which names it twice in a line.
+pub(super) fn examines_path(code: &[u8]) -> bool {
+    String::from_utf8_lossy(code).lines().any(|line| {
+        variables::words(line.as_bytes()).filter(|word| *word == "PATH").count() == 1
+            && variables::read_in(line).any(|name| name == "PATH")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_the_current_directory_is_told_from_that_of_a_file() {
+        for code in [
+            "$(notdir $(CURDIR))",
+            "$(basename \"$PWD\")",
+            "basename $(git rev-parse --show-toplevel)",
+            "path.basename(process.cwd())",
+            "path.basename(__dirname)",
+            "Path.cwd().name",
+        ] {
+            assert!(asks_for_folder_name(code.as_bytes()), "{code}");
+        }
+        let others = ["$(notdir $(SOURCES)) $(CURDIR)", "basename $0; pwd", "basename"];
+        assert_eq!(others.map(|code| asks_for_folder_name(code.as_bytes())), [false; 3]);
+    }
+}
