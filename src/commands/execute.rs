@@ -71,7 +71,7 @@ pub(super) fn execute(
     let (timed_out, run) = (timer.is_some_and(Timer::stop), started..now());
     let took = run.end.duration_since(started).unwrap_or_default();
 
-    let (end, cost, mut tool_variables) = (writes.mark(), watcher.cost(), watcher.tool_variables());
+    let (end, cost, tool_variables) = (writes.mark(), watcher.cost(), watcher.tool_variables());
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
     let used_parts = std::mem::take(&mut parts.used);
     let subjects = used_parts.iter().filter_map(|part| part.subject);
@@ -122,7 +122,6 @@ pub(super) fn execute(
     };
     let (status, output_error) = (ended.status, ended.output_error);
     let answer = classify();
-    tool_variables.extend(answer.iter().flat_map(|it| it.withheld.clone()));
     Ok(Execution {
         status,
         timed_out,

@@ -153,8 +153,7 @@ fn variables_in(text: &str) -> BTreeSet<String> {
     let is_name = |word: &&str| {
         !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
     };
-    // Formatters move the arguments of a long call to the next line.
-    let text = text.replace("(\r\n", "(").replace("(\n", "(");
+    let text = variables::with_calls_joined(text);
     for line in text.lines().map(str::trim) {
         let read = variables::read_in(line).filter(|name| !assigned.contains(name));
         let defaulted = line.split_once("?=").map(|(name, _)| name.trim_end());
@@ -181,6 +180,7 @@ mod tests {
             ("ifeq ($(MODE),)\nMODE = a\nendif", "MODE"),
             ("MODE=a\nexport MODE", "MODE"),
             ("echo $V", "V"),
+            ("const {\n  A,\n  B,\n} = process.env", "A B"),
             ("os.environ.get(\n    'MODE', 1\n)", "MODE"),
             ("prefix ?= /usr", "prefix"),
             ("FIND_PACKAGE (Foo QUIET)", "FOO_ROOT Foo_DIR Foo_ROOT"),

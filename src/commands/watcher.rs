@@ -31,7 +31,6 @@ mod probes;
 mod processes;
 mod reads;
 mod resolve;
-mod skipped_tests;
 pub(super) mod terminal;
 mod test_file;
 mod toolchain;
@@ -66,7 +65,7 @@ use self::test_file::OfTestFile;
 use self::toolchain::Toolchain;
 use self::versions::Version;
 use self::warnings::Warnings;
-use super::config::profile::{Cache, Profile};
+use super::config::profile::Profile;
 use super::key::input;
 use super::key::input::{INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH};
 use super::key::locations::Location;
@@ -127,6 +126,7 @@ pub(super) struct Watcher<'a> {
     adopted_updates: Vec<Input>,
     /// Asked at most once, after the command has exited.
     files_by_git: OnceCell<Option<HashMap<PathBuf, bool>>>,
+    unlisted_variables: OnceCell<BTreeSet<String>>,
     /// Whether git has read an index that remembers the entries of directories.
     has_untracked_cache: bool,
     former_texts: FormerTexts,
@@ -181,8 +181,6 @@ pub(super) struct Watcher<'a> {
     toolchain: Toolchain,
     /// See [`Self::has_only_notices`]. It is set when the output is taken.
     is_quiet_compiler: bool,
-    /// See [`Self::caches_with_hits`]. It is set then too.
-    hit_caches: Vec<&'a Cache>,
     /// What the outputs of its parts depend on.
     hidden: Hidden,
     /// Whether a compiler or part has run for more than a check.
@@ -250,8 +248,6 @@ struct Listing {
     tells_git: bool,
     /// The same for the caches of tools among its entries.
     tells_caches: bool,
-    /// Whether only interpreters have listed it, as they do to find a module.
-    is_for_imports: bool,
 }
 
 /// A path that the command changed.
@@ -457,6 +453,7 @@ impl<'a> Watcher<'a> {
             timed: FastSet::default(),
             adopted_updates: Vec::new(),
             files_by_git: OnceCell::new(),
+            unlisted_variables: OnceCell::new(),
             has_untracked_cache: false,
             former_texts: FormerTexts::default(),
             of_test_file: OfTestFile::default(),
@@ -487,7 +484,6 @@ impl<'a> Watcher<'a> {
             precompiled: Precompiled::default(),
             toolchain: Toolchain::System,
             is_quiet_compiler: false,
-            hit_caches: Vec::new(),
             hidden: Hidden::default(),
             builds_outside_checks: false,
             executed: FastSet::default(),
@@ -534,7 +530,7 @@ impl<'a> Watcher<'a> {
 
     /// The patterns of the variables that the command's tools read.
     pub(super) fn tool_variables(&self) -> Vec<String> {
-        let mut all = self.variables_of_scripts();
+        let mut all = self.unlisted_variables.get_or_init(|| self.variables_of_scripts()).clone();
         all.extend(self.rules.tool_variables().chain(&self.tool_variables).cloned());
         all.into_iter().collect()
     }

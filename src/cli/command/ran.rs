@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::store::Store;
 use super::text::age_and_node;
-use super::{DEFAULT_MAX_AGE, parse_question};
+use super::{DEFAULT_MAX_AGE, note_withheld, parse_question};
 use crate::cli::names::{Names, Whose, warn_of_unknown_labels};
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, print_text, printable, runtime};
@@ -67,6 +67,9 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
             Err(reasons) => Err(reasons),
         })
     })?;
+    if let Ok((_, ran)) = &found {
+        note_withheld(&question.unlisted_among(&ran.verdict.unlisted));
+    }
     let (is_green, object, line) = match &found {
         Ok((record, ran)) => describe(record, ran, &Names::saved(&store.dir), args.accept.as_ref()),
         Err(reasons) => {

@@ -43,6 +43,8 @@ pub(crate) struct Profile {
     pub(crate) not_checks: Vec<String>,
     /// Arguments that forbid a replay.
     pub(crate) always_runs: Vec<String>,
+    /// Texts by which it says that it has taken the result of a test from its own cache.
+    pub(crate) hit_marks: Vec<String>,
     /// Variables that hold further arguments.
     pub(crate) option_variables: Vec<String>,
     /// Whether each operand is a goal. The command is then a check only if all of them are.
@@ -152,10 +154,6 @@ pub(crate) struct Cache {
     pub(crate) reports: Vec<String>,
     /// Patterns of command lines, variables and texts that may turn warnings into errors.
     pub(crate) strict_with: Vec<String>,
-    /// Texts in the output that show that the result of a test has come from this cache.
-    pub(crate) hit_marks: Vec<String>,
-    /// Texts in the project's files with which such a result may be outdated.
-    pub(crate) untracked_with: Vec<String>,
 }
 
 /// Installed files that contain the checkout's path only to lead to other files in it.

@@ -112,9 +112,9 @@ pub(crate) fn named_way(text: &[u8], file: &Path, dirs: &BaseDirs) -> Vec<u8> {
     let is_named = |name: &[u8]| {
         memchr::memmem::find_iter(text, name).any(|at| {
             let (before, after) = (text[..at].last(), text.get(at + name.len()));
-            let is_line =
-                [before, after].iter().all(|it| it.is_none_or(|it| b"\r\n/".contains(it)));
-            is_line || after == Some(&b'/') && !before.is_some_and(|it| is_name_byte(*it))
+            let is_edge = |it: Option<&u8>| it.is_none_or(|it| b"\r\n/\"'{},".contains(it));
+            is_edge(after) && is_edge(before)
+                || after == Some(&b'/') && !before.is_some_and(|it| is_name_byte(*it))
         })
     };
     let way = way.filter(|way| way.iter().any(|name| is_named(name.as_encoded_bytes())));
@@ -319,6 +319,9 @@ mod tests {
         assert_eq!(named("build\napp\n", "/me/code/.ignore"), b"app");
         assert_eq!(named("mail = app@code.org, my-app/", "/me/.rc"), b"");
         assert_eq!(named("code/app/", "/me/.config/rc"), b"");
+        for text in ["exclude = ['app']", "{app,old}/**"] {
+            assert_eq!(named(text, "/me/code/.rc"), b"app", "{text}");
+        }
     }
 
     #[test]

@@ -168,6 +168,19 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
     line.split(move |c| !is_name_char(c)).filter(is_name).filter(is_read)
 }
 
+/// Prepares a text for [`read_in`]: formatters move the arguments of a long call to the next line,
+/// and put each name of a long `{ A, B } = process.env` on a line of its own.
+pub(crate) fn with_calls_joined(text: &str) -> String {
+    let mut text = text.replace("(\r\n", "(").replace("(\n", "(");
+    let ends: Vec<_> = text.match_indices("} = process.env").map(|(end, _)| end).collect();
+    for end in ends {
+        let names = text[..end].rfind('{').unwrap_or(end)..end;
+        let joined = text[names.clone()].replace('\n', " ");
+        text.replace_range(names, &joined);
+    }
+    text
+}
+
 /// The names, in any case, that a script of `make`, `cmake` or `cargo` asks its tool for.
 pub(crate) fn asked_of_tool(text: &[u8]) -> impl Iterator<Item = &str> {
     const STARTS: [&str; 10] =

@@ -44,6 +44,8 @@ pub(crate) struct Verdict {
     pub(crate) parts: Vec<UsedPart>,
     pub(crate) start: Start,
     targets: Vec<Target>,
+    /// The patterns of the variables that it reads, and that the project's settings would withhold.
+    pub(crate) unlisted: Vec<String>,
 }
 
 impl Verdict {
@@ -55,6 +57,8 @@ impl Verdict {
         doubt: Option<Doubt>,
     ) -> Self {
         let (start, parts) = Manifest::start_and_parts_of(reply);
+        let (targets, mut unlisted) = Manifest::targets_and_variables_of(reply);
+        unlisted.retain(|pattern| !question.project.passes(pattern.as_ref()));
         Self {
             status: if let Status::Exit(code) = reply.status { code } else { 1 },
             output,
@@ -65,7 +69,8 @@ impl Verdict {
             recorded_at: crate::node::unix_micros(),
             parts,
             start,
-            targets: Manifest::targets_of(reply),
+            targets,
+            unlisted,
         }
     }
 

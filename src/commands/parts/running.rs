@@ -144,6 +144,9 @@ impl Running {
             observed.parts.extend(parts);
             let outputs = std::mem::take(&mut observed.outputs);
             let mut answer = Answer::new(question, code, &run, cost, output, observed)?;
+            if let Some(doubt) = answer.doubt {
+                return Err(Unrecordable::InDoubt(doubt));
+            }
             writes.check(began, ended, &outputs)?;
             answer.reply.facts.duration = took;
             Ok(answer)

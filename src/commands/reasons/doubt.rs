@@ -22,8 +22,8 @@ pub(crate) enum Doubt {
     HiddenWarning(String),
     /// A build script used or kept this path, which an earlier run had left.
     Leftover(String),
-    /// Its runner took a test's result from its own cache, and this source may start programs.
-    SkippedTest(String),
+    /// Its runner has taken the result of a test from its own cache. It is never replayed.
+    SkippedTest,
 }
 
 impl fmt::Display for Doubt {
@@ -46,9 +46,7 @@ impl fmt::Display for Doubt {
             Self::Leftover(path) => {
                 write!(f, "an earlier run has left {path} for a build script; {cure}")
             }
-            Self::SkippedTest(file) => {
-                write!(f, "its runner had cached a test, and does not track what {file} may start")
-            }
+            Self::SkippedTest => write!(f, "its runner has taken a test from its own cache"),
             Self::OtherCheckout(file) => {
                 write!(f, "it read {file}, which is in another checkout of this repository")
             }

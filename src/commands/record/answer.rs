@@ -55,8 +55,6 @@ pub(crate) struct Answer {
     pub(crate) always_runs: Option<String>,
     /// Why it is only held against other runs, and not recorded.
     pub(crate) unfit: Option<Unrecordable>,
-    /// See [`mentions::Mentions::withheld`].
-    pub(crate) withheld: Vec<String>,
 }
 
 /// The instructions for replaying a reply.
@@ -103,7 +101,7 @@ impl Answer {
         run: &Range<SystemTime>,
         cost: Cost,
         output: Output,
-        observed: Observed,
+        mut observed: Observed,
     ) -> Result<Self, Unrecordable> {
         let dirs = &question.dirs;
         let printed = output.finish(dirs, question.terminals().map(|it| it && question.is_check));
@@ -112,6 +110,7 @@ impl Answer {
         if (code != 0 || !changes.is_empty()) && is_disk_full(&dirs.workspace) {
             return Err(Unrecordable::FullDisk);
         }
+        note_skipped_tests(&mut observed, &[&printed.streams[0], &printed.streams[1], &data]);
         let mut names = Vec::new();
         for change in &changes {
             let target = if let Entry::Symlink(target) = &change.entry { &target[..] } else { &[] };
@@ -174,7 +173,7 @@ impl Answer {
             temporary_paths: observed.temporary_paths,
             start: Start::default(),
             tools: OfTools {
-                variables: [&observed.tool_variables[..], &mentions.withheld].concat(),
+                variables: observed.tool_variables,
                 hidden,
                 updates: observed.updates,
             },
@@ -196,15 +195,17 @@ impl Answer {
             facts: Facts::default(),
         };
         let Observed { doubt, always_runs, .. } = observed;
-        Ok(Self {
-            reply,
-            inputs,
-            for_replay,
-            doubt,
-            always_runs,
-            unfit: None,
-            withheld: mentions.withheld,
-        })
+        Ok(Self { reply, inputs, for_replay, doubt, always_runs, unfit: None })
+    }
+}
+
+/// A test that its runner has skipped was not observed, so what it depends on is not known.
+fn note_skipped_tests(observed: &mut Observed, produced: &[&[u8]]) {
+    let is_produced =
+        |mark: &String| produced.iter().any(|text| memmem::find(text, mark.as_bytes()).is_some());
+    if observed.hit_marks.iter().any(is_produced) {
+        observed.doubt = Some(Doubt::SkippedTest);
+        observed.always_runs.get_or_insert_with(|| "a test from its runner's own cache".to_owned());
     }
 }
 
@@ -322,9 +323,11 @@ impl Manifest {
         Self::with_data(reply).map(|(it, _)| (it.start, it.parts)).unwrap_or_default()
     }
 
-    /// See [`Skipping::targets`]. A reply that is not replayable has them too.
-    pub(crate) fn targets_of(reply: &Reply) -> Vec<Target> {
-        Self::with_data(reply).map(|(it, _)| it.skipping.targets).unwrap_or_default()
+    /// See [`Skipping::targets`] and [`OfTools::variables`]. A reply that is not replayable has them
+    /// too.
+    pub(crate) fn targets_and_variables_of(reply: &Reply) -> (Vec<Target>, Vec<String>) {
+        let manifest = Self::with_data(reply).map(|(manifest, _)| manifest);
+        manifest.map(|it| (it.skipping.targets, it.tools.variables)).unwrap_or_default()
     }
 
     pub(crate) fn set_start(reply: &mut Reply, start: Start) {

@@ -58,8 +58,6 @@ pub(crate) struct Mentions {
     pub(crate) for_replay: Inputs,
     /// The probed files of which nothing suggests that more than their type was asked for.
     pub(crate) only_probed: Vec<PathBuf>,
-    /// The variables that `evalmesh.toml` has withheld, and that a file which was read names.
-    pub(crate) withheld: Vec<String>,
 }
 
 /// `written` has the contents of the command's files, and their names and link targets.
@@ -154,7 +152,6 @@ pub(crate) fn find(
     Ok(Mentions {
         inputs: found.into_iter().map(|input| input.now(dirs)).collect(),
         for_replay: for_replay.into_iter().map(|input| input.now(dirs)).collect(),
-        withheld: names.withheld.into_iter().collect(),
         only_probed: names.probed.into_values().flatten().collect(),
     })
 }
@@ -234,9 +231,6 @@ struct Names<'a> {
     question: &'a Question,
     measuring_words: &'a [String],
     variables: BTreeSet<String>,
-    /// The withheld variables, except ambient ones, and those of them that were named.
-    unlisted: Vec<String>,
-    withheld: BTreeSet<String>,
     composed: Composed<'a>,
     /// The name of the workspace, until it is found in an argument or in a file of the project.
     unexplained_name: Option<&'a [u8]>,
@@ -256,18 +250,7 @@ impl<'a> Names<'a> {
         let name = question.dirs.workspace.file_name().map(OsStr::as_encoded_bytes);
         let unexplained_name = name.filter(|name| name.len() >= MIN_WORKSPACE_NAME_LEN);
         let (variables, composed) = (BTreeSet::new(), Composed::new(&question.dirs));
-        let mut unlisted = question.unlisted_variables();
-        unlisted.retain(|name| !question.project.profiles().is_ambient(name));
-        Self {
-            question,
-            measuring_words,
-            variables,
-            unlisted,
-            withheld: BTreeSet::new(),
-            composed,
-            unexplained_name,
-            probed,
-        }
+        Self { question, measuring_words, variables, composed, unexplained_name, probed }
     }
 
     /// Searches the project's files that the command read. Returns the inputs that are no names.
@@ -358,7 +341,6 @@ impl<'a> Names<'a> {
     fn add_own_file(&mut self, path: &Path, text: &[u8]) -> Option<Input> {
         let relative = self.question.dirs.portable_name(path);
         self.unexplained_name.take_if(|name| has_word(&relative, name));
-        self.withheld.extend(self.unlisted.extract_if(.., |name| variables::has_word(text, name)));
         // Settings name a `README.md` without asking for its size.
         if !is_setting(path) {
             self.add_files(text);

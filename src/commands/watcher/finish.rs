@@ -102,6 +102,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) measuring_words: Vec<String>,
     /// The ambient variables that count if an installed file among those read names them.
     pub(in crate::commands) package_variables: Vec<String>,
+    /// The texts by which its runners say that they have taken a result from their own caches.
+    pub(in crate::commands) hit_marks: Vec<String>,
     /// The paths that a replay must restore.
     pub(in crate::commands) changes: Vec<Changed>,
     /// The times at which it found its inputs. Empty unless it gave a file a time.
@@ -131,7 +133,6 @@ impl Watcher<'_> {
     /// Takes what the command printed.
     pub(in crate::commands) fn take_output(&mut self) -> Output {
         self.is_quiet_compiler = self.has_only_notices(&self.output);
-        self.hit_caches = self.caches_with_hits();
         std::mem::take(&mut self.output)
     }
 
@@ -164,7 +165,6 @@ impl Watcher<'_> {
         let dirs = &self.question.dirs;
         self.check_trusted_files()?;
         self.note_remaining_leftovers();
-        self.count_files_of_skipped_tests();
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = self.direct_inputs()?;
         let temporary = self.free_temporary_paths();
@@ -231,6 +231,7 @@ impl Watcher<'_> {
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),
+            hit_marks: self.rules.all(|profile| &profile.hit_marks),
             changes,
             found_times: self.found_times(),
             last_run_files: self.files_about_last_run(&written),

@@ -361,18 +361,15 @@ impl Watcher<'_> {
             || self.question.is_implicit();
         let is_trusted = self.is_in_check() && runs_tests || self.processes.tool().is_some();
         let tells_caches = traits.is_helper || !(is_trusted || is_lenient);
-        let is_for_imports = traits.profiles.iter().any(|it| it.interprets);
         if let Some(listed) = self.listed.get_mut(dir) {
             listed.tells_caches |= tells_caches;
-            listed.is_for_imports &= is_for_imports;
             listed.is_lenient &= is_lenient;
             listed.tells_git |= tells_git;
             self.check_listing(dir);
         } else {
             let stamp = versions::stamp_of(dir);
             if let Ok(entries) = state::list(dir) {
-                let listing =
-                    Listing { entries, stamp, is_lenient, tells_git, tells_caches, is_for_imports };
+                let listing = Listing { entries, stamp, is_lenient, tells_git, tells_caches };
                 self.listed.insert(dir.to_owned(), listing);
             }
         }

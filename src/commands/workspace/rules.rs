@@ -173,10 +173,6 @@ impl<'a> Rules<'a> {
         self.cache_of(path).map(|(cache, _)| cache).filter(|it| it.contents == Contents::Built)
     }
 
-    pub(crate) fn caches(&self) -> impl Iterator<Item = &'a Cache> {
-        self.caches.iter().map(|(_, cache)| *cache)
-    }
-
     /// Whether a tool keeps its downloads below this entry of the home directory, and no variable
     /// has moved them. It then reads its settings there, wherever the checkout is.
     pub(crate) fn is_home_of_tool(&self, name: &OsStr) -> bool {

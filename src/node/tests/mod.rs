@@ -160,12 +160,15 @@ fn with_a_full_queue_evaluations_are_refused_and_no_result_is_lost() {
 fn when_its_caller_goes_away_an_evaluation_is_cancelled() {
     let (held, started) = Held::new();
     let node = Node::builder().evaluator(held).start().unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let asked = runtime.block_on(async {
-        tokio::time::timeout(Duration::from_millis(50), node.eval(question(1))).await
-    });
-    assert!(asked.is_err(), "nothing answers");
-    let (cancel, done) = started.recv().unwrap();
+    let mut asked = Box::pin(node.eval(question(1)));
+    // If the caller left earlier, the evaluation might never start.
+    let (cancel, done) = loop {
+        assert!(futures::FutureExt::now_or_never(&mut asked).is_none(), "nothing answers");
+        if let Ok(evaluation) = started.recv_timeout(Duration::from_millis(10)) {
+            break evaluation;
+        }
+    };
+    drop(asked);
     // The loop handles events in order, so it knows that the caller is gone.
     assert_eq!(block_on(node.status()).in_flight, 0);
     assert!(cancel.is_cancelled());

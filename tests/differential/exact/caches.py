@@ -2,42 +2,39 @@
 
 import sys
 
-from .support import RUST_DELAY, Case, crate, needs, sh, write
+from .support import EVALMESH, RUST_DELAY, Case, crate, needs, sh, write
 
-# Like `go test`, it only examines the file of a test whose result it has cached.
-RUNNER = sh("""read -r file < test
-if [ .runner/passed -nt "$file" ]; then echo "ok (cached)"; exit; fi
-sh "$file" && mkdir -p .runner && echo > .runner/passed""")
+# Like `go test`, it does not notice what a test has read through another program.
+RUNNER = sh("""if [ -e .runner/passed ]; then echo "ok (cached)"; exit; fi
+sh test && mkdir -p .runner && echo > .runner/passed""")
 PROFILE = """[[profile]]
 programs = ["runner"]
 checks = ["*"]
-probes = ["*.md"]
-caches = [{ paths = ["**/.runner"], hit_marks = ["(cached)"], untracked_with = ["sh other"] }]
+hit_marks = ["(cached)"]
+caches = [{ paths = ["**/.runner"] }]
 """
 OBEYING_MODES = "setpriv --bounding-set=-dac_override"
 
 
 class Caches(Case):
-    def warm_runner(self, files):
-        """Records only an answer for which the runner has skipped its test."""
-        self.checkout({"evalmesh.toml": PROFILE, "runner": RUNNER} | files)
-        self.prepare("sleep 0.05; ./runner")
-        self.assertIn("(cached)", self.passes("./runner").stdout)
+    def test_a_runner_has_skipped_a_test(self):
+        files = {"evalmesh.toml": PROFILE, "runner": RUNNER, "job": sh("$RUN ./runner > log")}
+        for number, command in enumerate(["./runner", "./job"]):
+            self.checkout(files | {"test": "true"}, f"warm-{number}")
+            self.prepare("./runner")
+            self.assertIn("own cache", self.passes(command).stderr)
+            verdict = self.shell(f'"$EVALMESH" ran {command}', RUN=f"{EVALMESH} run")
+            self.assertIn("not green: it passed", verdict.stdout)
+            self.checkout(files | {"test": "false"}, f"clean-{number}")
+            self.assert_fails_as_bare(command)
 
-    def test_a_skipped_test_has_read_a_document(self):
-        # No file that is searched names the document.
-        runner = RUNNER.replace("read -r file < test", "file=$(echo *.md)")
-        self.warm_runner({"runner": runner, "golden.md": "true"})
-        self.assertTrue(self.passes("./runner").is_replayed)
-        self.write({"golden.md": "false"})
-        self.assert_fails_as_bare("./runner")
-
-    def test_a_skipped_test_has_started_a_program(self):
-        files = {"test": "one\n", "one": "sh other", "other": "true"}
-        self.warm_runner(files)
-        files |= {"evalmesh.toml": PROFILE, "runner": RUNNER, "other": "false"}
-        self.checkout(files, "second")
-        self.assert_fails_as_bare("./runner")
+    def test_a_run_with_an_empty_cache_is_shared_after_one_that_has_skipped_a_test(self):
+        self.checkout({"evalmesh.toml": PROFILE, "runner": RUNNER, "test": "true"})
+        self.prepare("./runner")
+        self.passes("./runner")
+        self.prepare("rm -r .runner")
+        for is_replayed in [False, True]:
+            self.assertEqual(self.passes("./runner").is_replayed, is_replayed)
 
     def test_a_failure_is_due_to_damaged_bytecode(self):
         command = f"{sys.executable} -m unittest"

@@ -65,10 +65,16 @@ class Searches(Case):
             done = self.passes("cargo check -q")
             self.assertEqual(done.is_replayed, is_replayed, done)
 
-    def test_a_script_that_imports_a_module_is_replayed_at_once(self):
-        self.checkout({"main.py": "import other", "other.py": ""})
-        for is_replayed in [False, True]:
-            self.assertEqual(self.passes(f"{sys.executable} main.py").is_replayed, is_replayed)
+    def test_a_script_that_imports_a_module_is_replayed_once_it_has_bytecode(self):
+        self.checkout({"main.py": "import one, two", "one.py": "", "two.py": ""})
+        outcomes = [self.passes(f"{sys.executable} main.py") for _ in range(3)]
+        self.assertTrue(outcomes[-1].is_replayed, outcomes)
+
+    def test_a_script_lists_a_package_and_then_imports_it(self):
+        main = "import os\nprint(os.listdir('package'))\nimport package"
+        self.checkout({"main.py": main, "package/__init__.py": ""})
+        self.passes(f"{sys.executable} main.py")
+        self.assertIn("__pycache__", self.passes(f"{sys.executable} main.py").stdout)
 
     def test_checkouts_in_the_home_share_its_settings(self):
         write(self.base, {"home/.lintrc": "home\n"})
@@ -81,6 +87,14 @@ class Searches(Case):
         for name, is_replayed in [("lint", False), ("second", True)]:
             self.checkout({"lint": LINT}, name)
             self.assertEqual(self.passes("./lint").is_replayed, is_replayed)
+
+    def test_a_file_with_the_name_of_the_checkout_is_looked_for_in_two_places(self):
+        write(self.base, {"one.conf": "one\n", "two.conf": "two\n"})
+        job = sh("name=$(pwd -P | sed 's,.*/,,').conf", 'test -e $name || grep -q o.e "../$name"')
+        self.checkout({"job": job}, "one")
+        self.passes("./job")
+        self.checkout({"job": job}, "two")
+        self.assert_fails_as_bare("./job")
 
     def build_warm(self, files, **variables):
         """Records an answer of a build that has skipped its script. Returns its files."""

@@ -133,11 +133,16 @@ std::env::var("CI_JOB_ID").unwrap().parse().unwrap() }\n""",
         self.assertIn("found", done.stdout, done)
 
     @needs("make")
-    def test_a_pass_and_its_replay_say_that_a_named_variable_is_withheld(self):
-        self.checkout({"evalmesh.toml": 'variables = ["PATH"]\n', "job": sh('test -z "$STRICT"')})
-        for is_replayed in [False, True]:
-            done = self.passes("./job", STRICT="1", OTHER="1")
-            self.assertEqual(done.is_replayed, is_replayed)
+    def test_each_kind_of_pass_says_that_a_variable_of_the_code_is_withheld(self):
+        job = sh("OTHER=1", 'test -z "$STRICT"')
+        self.checkout({"evalmesh.toml": 'variables = ["PATH"]\n', "job": job})
+        self.passes("./job")
+        self.env |= {"STRICT": "1", "OTHER": "1"}
+        hit, unrecorded = self.passes("./job"), self.passes("sh -c './job; echo > ../outside'")
+        self.assertTrue(hit.is_replayed, hit)
+        self.assertIn("not cached", unrecorded.stderr)
+        in_argument = self.passes("sh -c 'echo $STRICT'")
+        for done in [hit, unrecorded, in_argument, self.shell('"$EVALMESH" ran ./job')]:
             self.assertIn("does not list them: STRICT\n", done.stderr)
 
     def test_init_finds_a_variable_of_ifdef(self):

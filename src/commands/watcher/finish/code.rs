@@ -13,7 +13,7 @@ use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::texts::{is_in_venv, read_searched_text};
 use crate::commands::key::variables;
 use crate::commands::watcher::processes::Use;
-use crate::commands::watcher::{Exposure, Watcher};
+use crate::commands::watcher::{AccessedPath, Exposure, Watcher};
 
 /// Where systems keep libraries and the programs that compilers start.
 const SYSTEM_DIRS: [&str; 6] =
@@ -100,7 +100,7 @@ impl Watcher<'_> {
         read.filter(|(_, it)| !it.is_data).map(|(path, _)| path.clone()).collect()
     }
 
-    /// The variables that makefiles and build scripts ask their tools for, and that the project's
+    /// The variables that the project's code reads or asks its build tools for, and that its
     /// settings would withhold.
     pub(in crate::commands::watcher) fn variables_of_scripts(&self) -> BTreeSet<String> {
         let (project, mut names) = (&self.question.project, BTreeSet::new());
@@ -123,7 +123,28 @@ impl Watcher<'_> {
             let in_binary = list.contains(&0).then(|| variables::words(&list));
             names.extend(found.chain(in_binary.into_iter().flatten()).map(str::to_owned));
         }
+        names.extend(self.variables_read_by_code());
         names.retain(|name| !project.passes(name.as_ref()));
+        names
+    }
+
+    /// The variables that the arguments and the texts that were read seem to ask for. A compiler
+    /// leaves its sources to the command around it.
+    fn variables_read_by_code(&self) -> BTreeSet<String> {
+        let workspace = &self.question.dirs.workspace;
+        let counts =
+            |it: &AccessedPath| it.exposure == Exposure::Content && !self.question.is_implicit();
+        let read = self.accessed.iter().filter(|(_, it)| counts(it)).map(|(path, _)| path.clone());
+        let (mut own, outside): (Vec<_>, Vec<_>) = read.partition(|it| it.starts_with(workspace));
+        own.retain(|path| !self.rules.is_installed(path));
+        own.extend(self.neighbors(&outside));
+        let texts = own.iter().filter_map(|path| read_searched_text(path));
+        let mut names = BTreeSet::new();
+        for text in texts.chain([self.question.line().into_bytes()]) {
+            let text = variables::with_calls_joined(&String::from_utf8_lossy(&text));
+            names.extend(text.lines().flat_map(variables::read_in).map(str::to_owned));
+        }
+        names.retain(|name| !self.question.project.profiles().is_ambient(name));
         names
     }
 

@@ -132,9 +132,6 @@ impl Watcher<'_> {
         if let Some(path) = &self.leftovers.used {
             return Some(Doubt::Leftover(self.display(path)));
         }
-        if let Some(source) = self.source_of_untracked_test(read) {
-            return Some(Doubt::SkippedTest(self.display(source)));
-        }
         let source = self.source_with_hidden_warning(read)?;
         Some(Doubt::HiddenWarning(self.display(source)))
     }

@@ -62,7 +62,7 @@ impl Watcher<'_> {
                 continue;
             };
             let counts = match self.rules.kind(path) {
-                PathKind::Cache(_) => listing.tells_caches && !listing.is_for_imports,
+                PathKind::Cache(_) => listing.tells_caches,
                 _ => !self.question.is_check && !listing.is_lenient,
             };
             if counts {

@@ -5,8 +5,8 @@ use std::collections::{HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::commands::key::input::{Input, Inputs, Kind};
-use crate::commands::key::locations::Location;
+use crate::commands::key::input::{Input, Inputs, Kind, WORKSPACE_BY_NAME};
+use crate::commands::key::locations::{Location, is_named_after_workspace};
 use crate::commands::watcher::processes::Use;
 use crate::commands::watcher::{Watcher, exists};
 
@@ -23,6 +23,16 @@ impl Watcher<'_> {
         for path in self.accessed.keys().filter(|it| self.rules.is_per_checkout(it) && it.is_file())
         {
             add(Use::Path(path.as_path().into()), Input::location(Location::Workspace));
+        }
+        // See `continues_search`. One that ends beside the workspace may use its name after all.
+        for path in self.accessed.keys().filter(|it| it.parent() == dirs.workspace.parent()) {
+            let next =
+                path.parent().zip(path.file_name()).map(|(dir, name)| dir.with_file_name(name));
+            if is_named_after_workspace(path, dirs)
+                && next.is_none_or(|it| !self.accessed.contains_key(&it))
+            {
+                add(Use::Path(path.as_path().into()), Input::new(Kind::Machine, WORKSPACE_BY_NAME));
+            }
         }
         let search_path = &self.question.search_path;
         if search_path.is_exposed(|dir| self.listed.contains_key(dir)) {
