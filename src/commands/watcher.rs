@@ -126,6 +126,7 @@ pub(super) struct Watcher<'a> {
     adopted_updates: Vec<Input>,
     /// Asked at most once, after the command has exited.
     files_by_git: OnceCell<Option<HashMap<PathBuf, bool>>>,
+    /// See [`Self::variables_of_scripts`].
     unlisted_variables: OnceCell<BTreeSet<String>>,
     /// Whether git has read an index that remembers the entries of directories.
     has_untracked_cache: bool,

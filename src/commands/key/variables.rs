@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use std::ops::Range;
 use std::os::fd::RawFd;
 
 use serde::{Deserialize, Serialize};
@@ -142,6 +143,7 @@ fn word_bytes(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
     const EXPANSIONS: [&str; 6] = ["${", "$(", "ENV{", "$(origin ", "$(value ", "$(flavor "];
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let unpacked = unpacked_names(line).next().unwrap_or_default();
     let is_read = move |name: &&str| {
         let before = &line[..name.as_ptr().addr() - line.as_ptr().addr()];
         let call = before.trim_end_matches(['"', '\'', '(', '[', '{', '!', '?', '.', ' ']);
@@ -152,7 +154,7 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
         let is_member = [" in os.environ", " not in os.environ", " in process.env"]
             .iter()
             .any(|it| after.starts_with(it));
-        let is_unpacked = before.contains('{') && after.contains("} = process.env");
+        let is_unpacked = unpacked.contains(&before.len());
         if is_expanded || is_member || is_unpacked || tested_in(line) == Some(name) {
             return true;
         }
@@ -172,13 +174,16 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
 /// and put each name of a long `{ A, B } = process.env` on a line of its own.
 pub(crate) fn with_calls_joined(text: &str) -> String {
     let mut text = text.replace("(\r\n", "(").replace("(\n", "(");
-    let ends: Vec<_> = text.match_indices("} = process.env").map(|(end, _)| end).collect();
-    for end in ends {
-        let names = text[..end].rfind('{').unwrap_or(end)..end;
+    for names in unpacked_names(&text).collect::<Vec<_>>() {
         let joined = text[names.clone()].replace('\n', " ");
         text.replace_range(names, &joined);
     }
     text
+}
+
+/// Where a text has the names of a `{ A, B } = process.env`.
+fn unpacked_names(text: &str) -> impl Iterator<Item = Range<usize>> {
+    text.match_indices("} = process.env").filter_map(|(end, _)| Some(text[..end].rfind('{')?..end))
 }
 
 /// The names, in any case, that a script of `make`, `cmake` or `cargo` asks its tool for.

@@ -46,7 +46,10 @@ impl fmt::Display for Doubt {
             Self::Leftover(path) => {
                 write!(f, "an earlier run has left {path} for a build script; {cure}")
             }
-            Self::SkippedTest => write!(f, "its runner has taken a test from its own cache"),
+            Self::SkippedTest => write!(
+                f,
+                "its runner has taken a test from its own cache; empty that and run again"
+            ),
             Self::OtherCheckout(file) => {
                 write!(f, "it read {file}, which is in another checkout of this repository")
             }

@@ -323,8 +323,8 @@ impl Manifest {
         Self::with_data(reply).map(|(it, _)| (it.start, it.parts)).unwrap_or_default()
     }
 
-    /// See [`Skipping::targets`] and [`OfTools::variables`]. A reply that is not replayable has them
-    /// too.
+    /// See [`Skipping::targets`] and [`OfTools::variables`]. A reply that is not replayable has
+    /// them too.
     pub(crate) fn targets_and_variables_of(reply: &Reply) -> (Vec<Target>, Vec<String>) {
         let manifest = Self::with_data(reply).map(|(manifest, _)| manifest);
         manifest.map(|it| (it.skipping.targets, it.tools.variables)).unwrap_or_default()
