@@ -150,8 +150,9 @@ impl Watcher<'_> {
                 {
                     self.processes.add_use(|| Use::Path(path.into()));
                 }
+                // A path right beside the workspace is left to `implied_inputs`.
                 if locations::is_named_after_workspace(path, &self.question.dirs)
-                    && !self.continues_search(path)
+                    && path.parent() != self.question.dirs.workspace.parent()
                 {
                     self.track_workspace_name();
                 }
@@ -174,14 +175,6 @@ impl Watcher<'_> {
         if self.accessed.len() + self.listed.len() > MAX_INPUTS {
             self.mark_unrecordable(Unrecordable::TooManyInputs);
         }
-    }
-
-    /// Whether a path beside the workspace has a name that was looked for in the workspace before.
-    /// `../yarn.lock` is then not named after a checkout called `yarn`.
-    fn continues_search(&self, path: &Path) -> bool {
-        let workspace = &self.question.dirs.workspace;
-        path.parent() == workspace.parent()
-            && path.file_name().is_some_and(|it| self.accessed.contains_key(&workspace.join(it)))
     }
 
     /// Whether the current process is a build tool, and `path` has the name of one of its settings.

@@ -24,7 +24,7 @@ impl Watcher<'_> {
         {
             add(Use::Path(path.as_path().into()), Input::location(Location::Workspace));
         }
-        // See `continues_search`. One that ends beside the workspace may use its name after all.
+        // `../yarn.lock` is not named after a checkout called `yarn` if the search goes on.
         for path in self.accessed.keys().filter(|it| it.parent() == dirs.workspace.parent()) {
             let next =
                 path.parent().zip(path.file_name()).map(|(dir, name)| dir.with_file_name(name));
