@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Installs the missing programs of tests/differential/variations.py, tests/bucket and tests/agents,
-# from Debian's packages. That needs root. Does nothing if all of them are there.
+# Installs the missing programs of tests/differential, tests/bucket and tests/agents, from Debian's
+# packages. That needs root. Does nothing if all of them are there.
 set -euo pipefail
 
 # The package of each program.
 declare -A packages=([ninja]=ninja-build [ctest]=cmake [clang]=clang [clang++]=clang [zstd]=zstd
-    [bwrap]=bubblewrap [socat]=socat)
+    [bwrap]=bubblewrap [socat]=socat [go]=golang-go)
 
 missing=()
 for program in "${!packages[@]}"; do

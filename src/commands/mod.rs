@@ -317,9 +317,10 @@ async fn commit(
     history.add_clues(cache.question, &answer.inputs);
     let seen = cache.fingerprints.iter().chain(&answer.inputs).chain(&answer.for_replay);
     view::note(cache.question, seen);
-    let always_runs = answer.always_runs.take();
+    let doubt = answer.doubt.clone().filter(Doubt::forbids_replay).map(Unrecordable::InDoubt);
+    let never_replayed = doubt.or(answer.always_runs.take().map(Unrecordable::AlwaysRuns));
     let committed = cache.commit(answer).await;
-    always_runs.map_or(committed, |option| Err(Unrecordable::AlwaysRuns(option)))
+    never_replayed.map_or(committed, Err)
 }
 
 /// Keeps the output and the files of a nested `--local` run from the fleet.

@@ -31,6 +31,7 @@ mod probes;
 mod processes;
 mod reads;
 mod resolve;
+mod results;
 pub(super) mod terminal;
 mod test_file;
 mod toolchain;
@@ -61,6 +62,8 @@ use self::locking::Locking;
 use self::output::Output;
 use self::precompiled::Precompiled;
 use self::processes::{Processes, UnitId};
+use self::results::go::GoResults;
+use self::results::ruff::RuffResults;
 use self::test_file::OfTestFile;
 use self::toolchain::Toolchain;
 use self::versions::Version;
@@ -115,6 +118,8 @@ pub(super) struct Watcher<'a> {
     /// What only a replay depends on, such as the width of the terminal.
     replay_inputs: Inputs,
     built_caches: BuiltCaches,
+    go: GoResults,
+    ruff: RuffResults,
     guests: Guests,
     leftovers: Leftovers,
     locking: Locking,
@@ -447,6 +452,8 @@ impl<'a> Watcher<'a> {
             other_inputs: Inputs::new(),
             replay_inputs: Inputs::new(),
             built_caches: BuiltCaches::default(),
+            go: GoResults::default(),
+            ruff: RuffResults::default(),
             guests: Guests::default(),
             leftovers: Leftovers::default(),
             locking: Locking::default(),

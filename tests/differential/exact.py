@@ -4,7 +4,7 @@ are in the directory `exact`, in one module for each kind of situation.
 
     tests/differential/exact.py [unittest's arguments]    tests $EVALMESH, or the debug build
 
-Needs root, x86-64, make, cc, c++, clang, ctest, cargo, cargo-nextest, gzip and util-linux.
+Needs root, x86-64, make, cc, c++, clang, ctest, cargo, cargo-nextest, go, gzip and util-linux.
 """
 
 import unittest

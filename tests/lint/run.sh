@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Lints the scripts, also those that git does not track yet: shell with shellcheck, Python with
 # ruff, and Python outside of tests with mypy. Installs pinned versions into target/lint.
+# With the argument `install` it does only that.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -56,6 +57,7 @@ done < <(git ls-files -z --cached --others --exclude-standard)
 
 install_python_tools
 install_shellcheck
+[[ ${1:-} != install ]] || exit 0
 status=0
 shellcheck --external-sources "${shell[@]}" || status=1
 if ((${#python[@]})); then

@@ -45,6 +45,8 @@ pub(crate) struct Profile {
     pub(crate) always_runs: Vec<String>,
     /// Texts by which it says that it has taken the result of a test from its own cache.
     pub(crate) hit_marks: Vec<String>,
+    /// The format of the results in its cache, if these need an origin.
+    pub(crate) results: Option<Results>,
     /// Variables that hold further arguments.
     pub(crate) option_variables: Vec<String>,
     /// Whether each operand is a goal. The command is then a check only if all of them are.
@@ -148,6 +150,8 @@ pub(crate) struct Cache {
     pub(crate) found_by: Option<String>,
     /// Names of files and folders in it that are [`Contents::Validated`] in any case.
     pub(crate) validated: Vec<String>,
+    /// Patterns of the paths within it at which tests keep data. These can be inputs.
+    pub(crate) data: Vec<String>,
     /// Names of files that tell later runs how the last one ended.
     pub(crate) last_run: Vec<String>,
     /// Names or paths of files that a check writes there for its caller.
@@ -177,6 +181,24 @@ pub(crate) enum Contents {
     Built,
     /// Each file has one source, whose time and size are in its header.
     PythonBytecode,
+}
+
+/// A format in which a tool keeps results without checking all that they depend on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Results {
+    Go,
+    Ruff,
+}
+
+impl Results {
+    /// The name under which their origins refer to the tool.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Go => "go",
+            Self::Ruff => "ruff",
+        }
+    }
 }
 
 /// Which of a program's accesses to `.git` only serve its search for source files.
@@ -508,6 +530,7 @@ const BUILT_IN: &[&str] = &[
     include_str!("../profiles/pytest.toml"),
     include_str!("../profiles/python.toml"),
     include_str!("../profiles/python-tests.toml"),
+    include_str!("../profiles/ruff.toml"),
     include_str!("../profiles/rust.toml"),
     include_str!("../profiles/rustc.toml"),
     include_str!("../profiles/tox.toml"),

@@ -33,7 +33,7 @@ pub(super) const SHELL_VARIABLES: [&str; 3] = ["_", "OLDPWD", "SHLVL"];
 
 /// The variables of a key, each with the hash of its value. Other settings of the process, such as
 /// the umask, are among them under a name in parentheses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Variables(BTreeMap<String, Digest>);
 
 impl Variables {

@@ -128,7 +128,7 @@ pub(crate) async fn explain(
         match Manifest::of(&reply).map(|it| it.plan(question, &history).map(drop)) {
             Some(Ok(())) => return Ok(vec![format!("its inputs are the same as for {id}")]),
             Some(Err(reason)) => reasons = vec![reason.to_string()],
-            None => reasons = vec!["it has an option with which it runs each time".to_owned()],
+            None => reasons = vec!["it runs each time; `--verbose` says why".to_owned()],
         }
     }
     reasons.extend(cache.declined.take().map(|reason| reason.to_string()));

@@ -22,8 +22,17 @@ pub(crate) enum Doubt {
     HiddenWarning(String),
     /// A build script used or kept this path, which an earlier run had left.
     Leftover(String),
-    /// Its runner has taken the result of a test from its own cache. It is never replayed.
+    /// Its runner has taken the result of a test from its own cache.
     SkippedTest,
+    /// The same for this package of Go, whose result has no current origin.
+    GoResult(String),
+}
+
+impl Doubt {
+    /// Whether the answer may not even hold here, once the runner's cache has been emptied.
+    pub(crate) fn forbids_replay(&self) -> bool {
+        matches!(self, Self::SkippedTest | Self::GoResult(_))
+    }
 }
 
 impl fmt::Display for Doubt {
@@ -49,6 +58,10 @@ impl fmt::Display for Doubt {
             Self::SkippedTest => write!(
                 f,
                 "its runner has taken a test from its own cache; empty that and run again"
+            ),
+            Self::GoResult(package) => write!(
+                f,
+                "go's cached result for {package} may be outdated; run `go clean -testcache`"
             ),
             Self::OtherCheckout(file) => {
                 write!(f, "it read {file}, which is in another checkout of this repository")

@@ -52,7 +52,7 @@ pub(crate) enum Unrecordable {
     UnmatchedInput(String),
     /// It is a part, and may have depended on another process of its command.
     Contact,
-    /// It is a part, and its answer would hold only for this folder.
+    /// It is a part whose answer would hold only for this folder, or the doubt forbids a replay.
     InDoubt(Doubt),
     /// It left processes behind.
     LeftRunning,

@@ -205,6 +205,8 @@ fn note_skipped_tests(observed: &mut Observed, produced: &[&[u8]]) {
         |mark: &String| produced.iter().any(|text| memmem::find(text, mark.as_bytes()).is_some());
     if observed.hit_marks.iter().any(is_produced) {
         observed.doubt = Some(Doubt::SkippedTest);
+    }
+    if observed.doubt.as_ref().is_some_and(Doubt::forbids_replay) {
         observed.always_runs.get_or_insert_with(|| "a test from its runner's own cache".to_owned());
     }
 }

@@ -106,6 +106,7 @@ impl Watcher<'_> {
                 }
             }
         }
+        self.note_change_of_result(&resolved, change);
         self.track_writer(&resolved, change);
         self.mark_changed(&resolved, change == Change::Truncate);
     }

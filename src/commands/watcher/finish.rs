@@ -12,6 +12,7 @@
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
 //! - `searches` finds the searches that would pass other directories elsewhere;
 //! - `reports` finds the places to which a check was asked to write;
+//! - `results` does the work of `derived` and `recipes` for the results in tools' own caches;
 //! - `code` finds out whether a part has run code of the project;
 //! - `recipes` says what its own generated files were made from, with `own_work`.
 
@@ -26,6 +27,7 @@ mod own_work;
 mod portable;
 mod recipes;
 mod reports;
+mod results;
 mod searches;
 mod skipping;
 mod times;
@@ -175,13 +177,10 @@ impl Watcher<'_> {
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
         let mut read: BTreeSet<_> = was_read.map(|(path, _)| path.clone()).collect();
         let doubt = self.add_sources(&mut inputs, &mut read);
+        let doubt = self.doubt_about_results(&read).or(self.doubt_about_place(&read)).or(doubt);
         if self.is_captured(&read) {
             inputs.extend([Input::new(Kind::Machine, CAPTURE).now(dirs)]);
         }
-        let outside = read.iter().filter(|it| !it.starts_with(&dirs.workspace));
-        let code = outside.filter(|path| !self.rules.is_installed(path) && path.is_file());
-        let foreign = git::in_other_checkout(&dirs.workspace, code);
-        let doubt = foreign.map(|path| Doubt::OtherCheckout(path.display().to_string())).or(doubt);
         let mut left = self.left_behind(&written, doubt.is_some());
         let has_run_own_code = self.has_run_own_code();
         left.extend(self.replay_conditions(has_run_own_code));
@@ -231,13 +230,22 @@ impl Watcher<'_> {
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),
-            hit_marks: self.rules.all(|profile| &profile.hit_marks),
+            hit_marks: self.hit_marks(),
             changes,
             found_times: self.found_times(),
             last_run_files: self.files_about_last_run(&written),
             generated: self.generated(written, &listings),
             parts: self.earlier_parts(),
         })
+    }
+
+    /// Whether the command has read the project's code from another checkout.
+    fn doubt_about_place(&self, read: &BTreeSet<PathBuf>) -> Option<Doubt> {
+        let workspace = &self.question.dirs.workspace;
+        let outside = read.iter().filter(|it| !it.starts_with(workspace));
+        let code = outside.filter(|path| !self.rules.is_installed(path) && path.is_file());
+        let foreign = git::in_other_checkout(workspace, code)?;
+        Some(Doubt::OtherCheckout(foreign.display().to_string()))
     }
 
     /// The inputs for what the command itself has accessed, and the listings among them.
@@ -248,6 +256,7 @@ impl Watcher<'_> {
         self.add_listed_changes(&mut inputs);
         inputs.extend(self.other_inputs.clone());
         inputs.extend(self.expected_in_caches());
+        inputs.extend(self.inputs_of_ruff());
         inputs.extend(self.inputs_of_guests()?);
         inputs.extend(self.time_orders());
         Ok((inputs, listings))

@@ -16,7 +16,10 @@ use super::modes::Capture;
 use crate::commands::config::aliases;
 use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::config::patterns::any_matches;
-use crate::commands::config::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
+use crate::commands::config::profile::{
+    Build, GitUse, Profile, Profiles, Results, find_option, is_check,
+};
+use crate::commands::key::identity::Identity;
 use crate::commands::key::input::Input;
 use crate::commands::key::question::Question;
 use crate::commands::repository;
@@ -49,6 +52,9 @@ pub(super) struct Traits<'a> {
     pub(super) compiler: Option<&'a PartRule>,
     /// Whether it is that compiler itself.
     pub(super) is_driver: bool,
+    pub(super) results: Option<Results>,
+    /// Its variables, if it is `go test`.
+    pub(super) go_env: Option<Arc<Environment>>,
     /// The folder of `probes_at_start`, until it has been examined.
     pub(super) first_probe: RefCell<Option<PathBuf>>,
 }
@@ -60,7 +66,7 @@ impl Traits<'_> {
     }
 }
 
-/// A build tool, one of its jobs, or the rest of the command.
+/// A build tool, one of its jobs, a test whose result go may keep, or the rest of the command.
 #[derive(Default)]
 pub(super) struct Unit<'a> {
     pub(super) parent: Option<UnitId>,
@@ -86,6 +92,8 @@ pub(super) struct Unit<'a> {
     pub(super) is_test: bool,
     /// The directory that `job_folder` names, if it is a build script.
     pub(super) script_folder: Option<PathBuf>,
+    /// The program, if it is a test of go.
+    pub(super) go_test: Option<PathBuf>,
 }
 
 impl Unit<'_> {
@@ -276,7 +284,11 @@ impl<'a> Processes<'a> {
 
     /// Notes that the current process has used something that cannot be tracked.
     pub(super) fn taint(&mut self) {
-        for unit in self.ancestors(self.unit()).collect::<Vec<_>>() {
+        self.taint_unit(self.unit());
+    }
+
+    pub(super) fn taint_unit(&mut self, unit: UnitId) {
+        for unit in self.ancestors(unit).collect::<Vec<_>>() {
             self.units[unit].is_tainted = true;
         }
     }
@@ -353,6 +365,9 @@ impl<'a> Processes<'a> {
         let executable = program.executable.clone();
         let mut traits = Traits { executable, compiler: parent.compiler, ..Traits::default() };
         self.classify_job(unit, program);
+        if parent.go_env.is_some() {
+            unit = self.add_go_test(unit, &line).unwrap_or(unit);
+        }
         let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
         traits.is_helper = self.tools(unit).any(|it| it.is_helper(name, args))
             && is_installed_binary(program, self.dirs);
@@ -397,7 +412,12 @@ impl<'a> Processes<'a> {
                 let env = Arc::new(env.with_options(&build.job_variables, args));
                 unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));
             }
+            traits.results = traits.results.or(profile.results);
             traits.profiles.push(profile);
+        }
+        if traits.results == Some(Results::Go) && args.iter().any(|arg| arg == "test") {
+            let env = Environment::new(&program.env, &[], self.dirs);
+            traits.go_env = Some(Arc::new(env.with_identity(Identity::current())));
         }
         (Rc::new(traits), unit)
     }
@@ -420,6 +440,17 @@ impl<'a> Processes<'a> {
         if is_script {
             self.units[unit].script_folder = folder.and_then(|it| it.canonicalize().ok());
         }
+    }
+
+    /// Adds a unit for a child of go, if go may keep its result. With `-exec`, the command line
+    /// starts with another program than the test.
+    fn add_go_test(&mut self, parent: UnitId, line: &[String]) -> Option<UnitId> {
+        let log = line.iter().position(|arg| arg.starts_with("-test.testlogfile="))?;
+        let program = Path::new(&line[log.checked_sub(1)?]);
+        let program = program.canonicalize().ok()?;
+        let unit = self.add_unit(parent, None);
+        self.units[unit].go_test = Some(program);
+        Some(unit)
     }
 
     fn add_unit(&mut self, parent: UnitId, tool: Option<Tool<'a>>) -> UnitId {

@@ -80,6 +80,7 @@ impl Watcher<'_> {
             }
             Access::Attributes | Access::LinkAttributes => self.track_attributes(&resolved),
             Access::Read | Access::Execute => {
+                self.note_read_of_result(&resolved);
                 self.track_opening(path, &resolved, access);
                 self.track_read(&resolved);
                 self.track_bytecode(path, &resolved);
@@ -145,6 +146,7 @@ impl Watcher<'_> {
                 self.bookkeeping.insert(path.to_owned());
             }
             PathKind::Ordinary | PathKind::Temporary => {
+                self.note_look_of_ruff(path, exposure);
                 // A build tool asks for the time of every file, which says nothing about one job.
                 if targets.is_none() || exposure == Exposure::Content || self.is_tool_setting(path)
                 {

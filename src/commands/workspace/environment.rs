@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::commands::key::identity::Identity;
 use crate::commands::key::{search_path, variables};
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
@@ -14,6 +15,8 @@ use crate::memo::state::BaseDirs;
 const CONFIG: &str = "--config=";
 /// So do the folders that the command has added to the `PATH`. The rest differs between shells.
 const ADDED_PATH: &str = "PATH within the command";
+/// And the other attributes of the process.
+const IDENTITY: &str = "the umask, the user or a limit";
 
 /// The hashes of the variables of a build tool's process, with the assignments on its command line.
 /// They never leave the machine.
@@ -59,9 +62,16 @@ impl Environment {
         all
     }
 
+    pub(crate) fn with_identity(mut self, identity: Identity) -> Self {
+        let mut settings = variables::Variables::default();
+        identity.add_to(&mut settings);
+        self.0.insert(IDENTITY.to_owned(), settings.digest());
+        self
+    }
+
     /// Whether one of the [`Self::differences`] is no variable, and so is never harmless.
     pub(crate) fn is_setting(name: &str) -> bool {
-        name == ADDED_PATH || name.starts_with(CONFIG)
+        name == ADDED_PATH || name == IDENTITY || name.starts_with(CONFIG)
     }
 
     /// The names of the variables that only one of the two has, or that have other values.

@@ -141,7 +141,13 @@ impl<'a> Rules<'a> {
         } else if let Some((cache, below)) = self.cache_of(path) {
             let is_validated =
                 below.iter().any(|name| any_matches(&cache.validated, name.as_encoded_bytes()));
-            PathKind::Cache(if is_validated { Contents::Validated } else { cache.contents })
+            if is_validated {
+                PathKind::Cache(Contents::Validated)
+            } else if any_matches(&cache.data, below.as_os_str().as_encoded_bytes()) {
+                PathKind::Temporary
+            } else {
+                PathKind::Cache(cache.contents)
+            }
         } else if self.is_temporary(path) {
             PathKind::Temporary
         } else {
@@ -268,6 +274,11 @@ impl<'a> Rules<'a> {
         path.strip_prefix(self.workspace()).ok()?;
         let has_path = |place: &Place| place.root_of(path, self.workspace()).is_some();
         self.relocatable.iter().find(|(place, _)| has_path(place)).map(|(_, lines)| *lines)
+    }
+
+    /// The profiles that apply.
+    pub(crate) fn applied(&self) -> impl Iterator<Item = &'a Profile> {
+        self.applied.iter().copied()
     }
 
     /// The entries of one list in all profiles that apply.

@@ -19,6 +19,7 @@ from .outside import Outside
 from .own_work import OwnWork
 from .paths import Paths
 from .processes import Processes
+from .results import GoResults, PytestData, RuffResults
 from .runners import Runners
 from .scripts import Scripts
 from .searches import Searches
@@ -32,8 +33,8 @@ from .ways import Ways
 from .writers import Writers
 
 __all__ = [
-    "Adopted", "Beside", "Caches", "Directories", "Flags", "Forgiven", "Guests", "Hosts", "Kept",
-    "Moments", "Neighbors", "Outside", "OwnWork", "Paths", "Processes", "Runners", "Scripts",
-    "Searches", "Sources", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways",
-    "Writers",
+    "Adopted", "Beside", "Caches", "Directories", "Flags", "Forgiven", "GoResults", "Guests",
+    "Hosts", "Kept", "Moments", "Neighbors", "Outside", "OwnWork", "Paths", "Processes",
+    "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Sources", "Target", "Times",
+    "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
 ]

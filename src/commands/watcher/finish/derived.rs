@@ -89,9 +89,8 @@ impl Watcher<'_> {
                 return outdated(format!("the variable {name}"));
             }
         }
-        let is_own =
-            |path: &&PathBuf| path.starts_with(&dirs.workspace) && !self.rules.is_installed(path);
-        if let Some((name, file)) = settings.read_by_own_code(read.iter().filter(is_own)) {
+        let own = read.iter().filter(|path| self.is_own_file(path));
+        if let Some((name, file)) = settings.read_by_own_code(own) {
             let source = format!("the variable {name}");
             return Some(Doubt::Outdated { file: self.display(file), source });
         }
@@ -103,8 +102,14 @@ impl Watcher<'_> {
     /// Stands for the answers that the generated files which it used have come from.
     pub(super) fn earlier_parts(&self) -> Vec<UsedPart> {
         let used = self.derived.iter().filter(|(path, it)| self.is_used(path, it));
-        let suppliers = self.origins.suppliers(used.filter_map(|(_, it)| it.origin));
+        let results = self.go.used.iter().filter_map(|it| it.recipe.map(Origin::Built));
+        let suppliers = self.origins.suppliers(used.filter_map(|(_, it)| it.origin).chain(results));
         suppliers.into_iter().map(Supplier::into_part).collect()
+    }
+
+    /// Whether a file is the project's, and not an installed package's.
+    pub(super) fn is_own_file(&self, path: &Path) -> bool {
+        path.starts_with(&self.question.dirs.workspace) && !self.rules.is_installed(path)
     }
 
     /// Whether the command itself has provided a source. Changing the time or mode of a directory
@@ -253,7 +258,7 @@ impl Watcher<'_> {
         self.files_by_git.get_or_init(|| git::files(&self.question.dirs.workspace)).as_ref()
     }
 
-    fn display(&self, path: &Path) -> String {
+    pub(super) fn display(&self, path: &Path) -> String {
         String::from_utf8_lossy(&self.question.dirs.portable_name(path)).into_owned()
     }
 }

@@ -76,11 +76,12 @@ impl Watcher<'_> {
             });
             generated.files.push((path, Origin::Built(recipe)));
         }
+        self.add_origins_of_results(&mut generated, &mut builder, listings);
         Generated { recipes: builder.built, ..generated }
     }
 
     /// The inputs that follow from the uses of a job.
-    fn implied_by(&self, unit: UnitId, implied: &Implied) -> Inputs {
+    pub(super) fn implied_by(&self, unit: UnitId, implied: &Implied) -> Inputs {
         let units = &self.processes.units;
         if units[unit].tool.is_some() {
             return Inputs::new();
@@ -106,16 +107,16 @@ impl Watcher<'_> {
     /// script does that patches a source for one build. What the job saw is not known any more.
     fn has_lost_source(&self, unit: UnitId) -> bool {
         let units = &self.processes.units;
-        let is_lost = |used: &Use| match used {
-            Use::Path(path) => {
-                self.processes.is_changed_since(path, unit)
-                    && !path.is_dir()
-                    && !(self.is_new(path) && self.processes.is_taken_by_tool(path, unit))
-            }
-            _ => false,
-        };
+        let is_lost = |used| self.is_lost(used, unit);
         units[unit].tool.is_none()
             && self.subtree(unit).iter().flat_map(|it| &units[*it].uses).any(is_lost)
+    }
+
+    pub(super) fn is_lost(&self, used: &Use, job: UnitId) -> bool {
+        let Use::Path(path) = used else { return false };
+        self.processes.is_changed_since(path, job)
+            && !path.is_dir()
+            && !(self.is_new(path) && self.processes.is_taken_by_tool(path, job))
     }
 
     /// The variables that count for the files of a unit, together with the files of settings that
@@ -216,7 +217,7 @@ impl Watcher<'_> {
     }
 
     /// The source for something that the units of a `job` used, or else the tool around it.
-    fn source(
+    pub(super) fn source(
         &self,
         used: &Use,
         job: Option<&BTreeSet<UnitId>>,

@@ -1,0 +1,158 @@
+//! Checks the results that tools have taken from their own caches, and gives new ones an origin.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::listings::Listings;
+use super::searches::Implied;
+use crate::commands::config::profile::{Profile, Results};
+use crate::commands::key::input::{Input, Inputs};
+use crate::commands::reasons::doubt::Doubt;
+use crate::commands::watcher::Watcher;
+use crate::commands::watcher::processes::{UnitId, Use};
+use crate::commands::watcher::results::go::{self, UsedResult};
+use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder};
+use crate::commands::workspace::settings::Settings;
+use crate::id::Digest;
+
+impl Watcher<'_> {
+    /// What ruff has examined only in the runs whose results it has used.
+    pub(super) fn inputs_of_ruff(&self) -> Inputs {
+        let mut inputs = self.ruff.inherited.clone();
+        inputs
+            .retain(|input, _| !self.accessed.contains_key(&self.question.dirs.path(&input.name)));
+        inputs
+    }
+
+    /// Why a result that was used may be outdated. `read` has all files that the command has read.
+    /// What a job has made after such a result gets no origin.
+    pub(super) fn doubt_about_results(&mut self, read: &BTreeSet<PathBuf>) -> Option<Doubt> {
+        let Some(doubt) = self.doubt_about_go_results(read) else {
+            return self.ruff.doubted.as_ref().map(|it| Doubt::UnknownOrigin(self.display(it)));
+        };
+        for used in &self.go.used {
+            self.processes.taint_unit(used.unit);
+        }
+        Some(doubt)
+    }
+
+    fn doubt_about_go_results(&self, read: &BTreeSet<PathBuf>) -> Option<Doubt> {
+        let doubt = |used: &UsedResult| Some(Doubt::GoResult(used.package.clone()));
+        let mut settings = Settings::new(self.question, HashSet::new());
+        for used in &self.go.used {
+            let Some(recipe) = used.recipe else { return doubt(used) };
+            let Some(then) = self.origins.environment(recipe) else { return doubt(used) };
+            let recipe = (&self.origins.recipes, recipe);
+            if settings.changed(&used.entry, true, recipe, [then, &used.env]).is_some() {
+                return doubt(used);
+            }
+        }
+        let own = read.iter().filter(|path| self.is_own_file(path));
+        let (_, entry) = settings.read_by_own_code(own)?;
+        self.go.used.iter().find(|used| used.entry == entry).and_then(doubt)
+    }
+
+    /// The texts by which a runner says that it has skipped a test which nobody has accounted for.
+    /// go may also get its results from another program, with `GOCACHEPROG`.
+    pub(super) fn hit_marks(&self) -> Vec<String> {
+        let has_results = !self.go.used.is_empty()
+            || self.go.written.keys().any(|entry| go::tested_package(entry).is_some());
+        let is_accounted_for = |it: &Profile| has_results && it.results == Some(Results::Go);
+        let profiles = self.rules.applied().filter(|profile| !is_accounted_for(profile));
+        profiles.flat_map(|profile| profile.hit_marks.clone()).collect()
+    }
+
+    /// Adds the origins of the results that the command has written, or given a new time.
+    pub(super) fn add_origins_of_results(
+        &self,
+        generated: &mut Generated,
+        builder: &mut RecipesBuilder,
+        listings: &Listings,
+    ) {
+        if !self.ruff.written.is_empty() && self.ruff.doubted.is_none() {
+            let sources = self.ruff.found.iter().cloned().collect();
+            let origin = Origin::Built(builder.add(Results::Ruff.name(), false, sources, vec![]));
+            generated.environments.push(Arc::default());
+            generated.files.extend(self.ruff.written.iter().map(|path| (path.clone(), origin)));
+        }
+
+        let mut implied = None;
+        for (entry, env) in &self.go.written {
+            let Some(package) = go::tested_package(entry) else { continue };
+            let implied = implied.get_or_insert_with(|| self.implied_inputs());
+            if let Some(sources) = self.sources_of_package(&package, listings, implied) {
+                let recipe = builder.add(Results::Go.name(), true, sources, Vec::new());
+                generated.environments.push(Arc::clone(env));
+                generated.files.push((entry.clone(), Origin::Built(recipe)));
+            }
+        }
+
+        let is_renewed = |used: &&UsedResult| {
+            self.is_changed(&used.entry) && !self.go.written.contains_key(&used.entry)
+        };
+        for used in self.go.used.iter().filter(is_renewed) {
+            let Some(old) = used.recipe else { continue };
+            let Some(env) = self.origins.environment(old) else { continue };
+            let recipe = builder.copy(&self.origins.recipes, old, &mut HashMap::new());
+            generated.environments.push(Arc::new(env.clone()));
+            generated.files.push((used.entry.clone(), Origin::Built(recipe)));
+        }
+    }
+
+    /// What all tests that may be those of a package have used. `None` if that is not known.
+    fn sources_of_package(
+        &self,
+        package: &str,
+        listings: &Listings,
+        implied: &Implied,
+    ) -> Option<Vec<(Input, Digest)>> {
+        let mut all: Option<Vec<_>> = None;
+        for (id, unit) in self.processes.units.iter().enumerate() {
+            let Some(program) = unit.go_test.as_ref().filter(|it| go::is_test_of(it, package))
+            else {
+                continue;
+            };
+            let job = self.subtree(id);
+            if !self.can_be_skipped(id, &job, program) {
+                return None;
+            }
+            let uses = job.iter().flat_map(|it| &self.processes.units[*it].uses);
+            let uses = uses.filter(|used| !is_scaffolding(used, program));
+            let sources = uses.filter_map(|used| self.source(used, Some(&job), listings));
+            all.get_or_insert_default().extend(sources.chain(self.implied_by(id, implied)));
+        }
+        all
+    }
+
+    /// Whether the uses of a test are all that it depends on, and its output is all that it gives.
+    fn can_be_skipped(&self, test: UnitId, job: &BTreeSet<UnitId>, program: &Path) -> bool {
+        let units = || job.iter().map(|it| &self.processes.units[*it]);
+        // A build tool skips work too.
+        if units().any(|unit| unit.is_tainted || unit.tool.is_some()) {
+            return false;
+        }
+        let mut uses = units().flat_map(|unit| &unit.uses);
+        if uses.any(|used| !is_scaffolding(used, program) && self.is_lost(used, test)) {
+            return false;
+        }
+        let mut changed = self.changed.keys().chain(&self.changed_below);
+        !changed.any(|path| {
+            self.processes.is_ever_changed_within(path, test)
+                && self.rules.is_restored(path)
+                && !is_around(path, program)
+        })
+    }
+}
+
+/// Whether it is a use of what go has made to run a test program, and removes afterwards.
+fn is_scaffolding(used: &Use, program: &Path) -> bool {
+    matches!(used, Use::Path(path) | Use::Listing(path) if is_around(path, program))
+}
+
+/// Whether a path is in go's temporary directory, where a test is `go-build123/b001/app.test`.
+fn is_around(path: &Path, program: &Path) -> bool {
+    let Some(work) = program.ancestors().nth(2) else { return false };
+    let name = work.file_name().unwrap_or_default().as_encoded_bytes();
+    name.starts_with(b"go-build") && path.starts_with(work)
+}
