@@ -137,32 +137,17 @@ impl Answer {
             for_replay.extend(observed.if_failed);
             for_replay.extend(named_logs(&observed.logs, &printed, question));
         }
-        let mut streams = printed.streams.iter().zip(input::output_widths());
-        if streams.any(|(text, width)| width > 0 && terminal::needs_width(text, width.into())) {
-            for_replay.extend([Input::new(Kind::Machine, input::OUTPUT_WIDTH).now(dirs)]);
-        }
-        // An archiver such as `zip` writes another format where it cannot seek.
-        if question.part.is_none() && printed.streams[0].contains(&0) {
-            for_replay.extend([Input::new(Kind::Machine, input::OUTPUT_FILE).now(dirs)]);
-        }
+        for_replay.extend(conditions_of_streams(&printed, question));
         for (input, fingerprint) in inputs.iter_mut().chain(&mut for_replay) {
             *fingerprint = input.fingerprint_in_part(question).unwrap_or(*fingerprint);
         }
 
-        // Only the recipes of files that a replay restores are worth sending along.
-        let (mut recipes, mut copied) = (RecipesBuilder::default(), HashMap::new());
-        for change in &mut changes {
-            if let Entry::File(file) = &mut change.entry
-                && let Some(Origin::Built(recipe)) = &mut file.origin
-            {
-                *recipe = recipes.copy(&observed.generated.recipes, *recipe, &mut copied);
-            }
-        }
+        let recipes = keep_recipes(&mut changes, &observed.generated.recipes);
         let with_state = |path: &PathBuf| (dirs.portable_name(path).into(), input::of_state(path));
         let manifest = Manifest {
             pieces: printed.pieces,
             changes,
-            recipes: recipes.built,
+            recipes,
             skipping: observed.skipping,
             last_run_files: observed.last_run_files.iter().map(with_state).collect(),
             doubt: observed.doubt.clone(),
@@ -178,25 +163,39 @@ impl Answer {
                 updates: observed.updates,
             },
         };
-        // This fails for a time before 1970.
-        let manifest =
-            postcard::to_stdvec(&manifest).map_err(|it| Unrecordable::Node(it.to_string()))?;
-        let file = |(name, data): (&str, Vec<u8>)| OutputFile {
-            path: name.parse().expect("a plain name"),
-            executable: false,
-            data: Payload::Inline(data.into()),
-        };
-        let [stdout, stderr] = printed.streams.map(|bytes| Some(Payload::Inline(bytes)));
-        let reply = Reply {
-            status: Status::Exit(code),
-            stdout,
-            stderr,
-            files: FILE_NAMES.into_iter().zip([data, manifest]).map(file).collect(),
-            facts: Facts::default(),
-        };
+        let reply = manifest.into_reply(code, printed.streams, data)?;
         let Observed { doubt, always_runs, .. } = observed;
         Ok(Self { reply, inputs, for_replay, doubt, always_runs, unfit: None })
     }
+}
+
+/// The properties of the output's destination that may have shaped what was printed.
+fn conditions_of_streams(printed: &Printed, question: &Question) -> Inputs {
+    let mut conditions = Inputs::new();
+    let mut add = |name| conditions.extend([Input::new(Kind::Machine, name).now(&question.dirs)]);
+    let mut streams = printed.streams.iter().zip(input::output_widths());
+    if streams.any(|(text, width)| width > 0 && terminal::needs_width(text, width.into())) {
+        add(input::OUTPUT_WIDTH);
+    }
+    // An archiver such as `zip` writes another format where it cannot seek.
+    if question.part.is_none() && printed.streams[0].contains(&0) {
+        add(input::OUTPUT_FILE);
+    }
+    conditions
+}
+
+/// The recipes of the files that a replay restores, which are then renumbered. No others are worth
+/// sending along.
+fn keep_recipes(changes: &mut [Change], all: &Recipes) -> Recipes {
+    let (mut kept, mut copied) = (RecipesBuilder::default(), HashMap::new());
+    for change in changes {
+        if let Entry::File(file) = &mut change.entry
+            && let Some(Origin::Built(recipe)) = &mut file.origin
+        {
+            *recipe = kept.copy(all, *recipe, &mut copied);
+        }
+    }
+    kept.built
 }
 
 /// A test that its runner has skipped was not observed, so what it depends on is not known.
@@ -300,6 +299,31 @@ fn parents_of_neighbors(
 }
 
 impl Manifest {
+    /// The reply with these instructions. `data` has the contents of the changed files.
+    fn into_reply(
+        self,
+        code: i32,
+        streams: [Bytes; 2],
+        data: Vec<u8>,
+    ) -> Result<Reply, Unrecordable> {
+        // This fails for a time before 1970.
+        let manifest =
+            postcard::to_stdvec(&self).map_err(|it| Unrecordable::Node(it.to_string()))?;
+        let file = |(name, data): (&str, Vec<u8>)| OutputFile {
+            path: name.parse().expect("a plain name"),
+            executable: false,
+            data: Payload::Inline(data.into()),
+        };
+        let [stdout, stderr] = streams.map(|bytes| Some(Payload::Inline(bytes)));
+        Ok(Reply {
+            status: Status::Exit(code),
+            stdout,
+            stderr,
+            files: FILE_NAMES.into_iter().zip([data, manifest]).map(file).collect(),
+            facts: Facts::default(),
+        })
+    }
+
     /// Returns `None` if the reply has no valid manifest, or must not be replayed.
     pub(crate) fn of(reply: &Reply) -> Option<Self> {
         Self::with_data(reply).map(|(manifest, _)| manifest).filter(|it| it.is_replayable)

@@ -69,6 +69,15 @@ class GoResults(Case):
         self.assertIn("not green", self.shell(f'"$EVALMESH" ran {GO_TEST}').stdout)
 
     @needs("go")
+    def test_fresh_and_verify_run_the_tests(self):
+        self.module("true")
+        self.passes(GO_TEST)
+        for option in ["--fresh", "--verify 100"]:
+            done = self.shell(f'"$EVALMESH" run {option} {GO_TEST}')
+            self.assertIn("ok  \texample.org/app/one", done.stdout)
+            self.assertNotIn("(cached)", done.stdout)
+
+    @needs("go")
     def test_a_variable_or_the_umask_of_a_skipped_test_has_changed(self):
         self.module('[ -z "$MODE$TERM_PROGRAM" ]')
         self.write({"masked": sh("umask 077", 'exec "$@"')})

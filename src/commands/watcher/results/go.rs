@@ -63,6 +63,11 @@ impl Watcher<'_> {
             // The command has the inputs of that test already, but the current job lacks them.
             return self.processes.taint();
         }
+        // The caller asks for a run of the tests, which go would not give.
+        let must_run = self.question.is_fresh || self.question.compares_files;
+        if must_run && fs::remove_file(path).is_ok() {
+            return;
+        }
         // go renews the time of an entry that it uses, after which the origin is not found.
         let recipe = match self.go.used.iter().find(|it| it.entry == path) {
             Some(earlier) => earlier.recipe.filter(|recipe| self.is_current(*recipe)),

@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use tracing::debug;
+
 use crate::commands::config::profile::Results;
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::watcher::{Exposure, Watcher};
@@ -51,6 +53,7 @@ impl Watcher<'_> {
             return;
         }
         let Some(recipe) = self.current_recipe(path, Results::Ruff) else {
+            debug!(path = %path.display(), "removing results of ruff that may be outdated");
             if fs::remove_file(path).is_err() && path.exists() {
                 self.ruff.doubted = Some(path.to_owned());
                 self.processes.taint();
