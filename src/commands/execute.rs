@@ -45,6 +45,7 @@ pub(super) fn execute(
     history: &History,
     progress: Progress,
     part_cache: Option<PartCache>,
+    expired_until: u64,
 ) -> io::Result<Execution> {
     // Declared inputs are fingerprinted before the run, so that a change during it is detected.
     let declared = question.declared_inputs().map(|globs| declared::inputs(question, globs));
@@ -54,6 +55,7 @@ pub(super) fn execute(
     let writes = Writes::default();
     let mut watcher = Watcher::new(question, &origins, progress);
     watcher.announce_to(&writes);
+    watcher.expire_results(expired_until);
     let (started, timer) = (now(), question.timeout.map(Timer::start));
     let ended = if let Some(embedding) = &question.embedding {
         let (ended, output) = observe::capture(&command, &embedding.is_cancelled, &mut watcher)?;
@@ -71,7 +73,7 @@ pub(super) fn execute(
     let (timed_out, run) = (timer.is_some_and(Timer::stop), started..now());
     let took = run.end.duration_since(started).unwrap_or_default();
 
-    let (end, cost, tool_variables) = (writes.mark(), watcher.cost(), watcher.tool_variables());
+    let (end, cost, mut tool_variables) = (writes.mark(), watcher.cost(), watcher.tool_variables());
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
     let used_parts = std::mem::take(&mut parts.used);
     let subjects = used_parts.iter().filter_map(|part| part.subject);
@@ -105,6 +107,8 @@ pub(super) fn execute(
             Ok(observed) => observed,
             Err(reason) => return Err(code.err().unwrap_or(reason)),
         };
+        // The sources of skipped jobs are known only now.
+        tool_variables.extend_from_slice(&observed.tool_variables);
         let outputs = std::mem::take(&mut observed.outputs);
         if let Err(reason) = writes.check(Mark::default(), end, &outputs) {
             return Err(code.err().unwrap_or(reason));

@@ -224,13 +224,15 @@ async fn steps(
     // 3. Observe and classify.
     debug!(lists = cache.states.len(), "no answer is usable; running");
     progress.set_waits_for(None);
+    let withdrawn_at = cache.last_withdrawal().await?;
     if let Some(parts) = &mut parts {
         // A cached test within it might hide what was refuted.
         parts.is_fresh |= cache.was_refuted();
-        parts.withdrawn_at = cache.last_withdrawal().await?;
+        parts.withdrawn_at = withdrawn_at;
     }
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
-    let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
+    let expired = cache.host.expired_until(withdrawn_at).last_expired();
+    let execution = observe(question, &history, own_turn, progress.clone(), parts, expired).await?;
     if execution.answer.is_err() {
         note_flaky_parts(cache, &execution).await;
     }
@@ -368,7 +370,7 @@ pub(crate) async fn observe_build(
         }
     }
     let progress = Progress::default();
-    let running = observe(question, &history, None, progress.clone(), parts);
+    let running = observe(question, &history, None, progress.clone(), parts, 0);
     let execution = match &host {
         Some(host) => progress.during(host, question, running).await?,
         None => running.await?,
@@ -495,12 +497,14 @@ async fn observe(
     turn: Option<&Turn<'_>>,
     progress: Progress,
     parts: Option<PartCache>,
+    expired_until: u64,
 ) -> Result<Execution, RunError> {
     // tokio would panic.
     drop(std::thread::Builder::new().spawn(|| {}).map_err(RunError::NoThread)?.join());
     let (question, history) = (Arc::clone(question), Arc::clone(history));
-    let running =
-        tokio::task::spawn_blocking(move || execute(&question, &history, progress, parts));
+    let running = tokio::task::spawn_blocking(move || {
+        execute(&question, &history, progress, parts, expired_until)
+    });
     let ended = match turn {
         Some(turn) => {
             tokio::select! { ended = running => ended, never = turn.keep_alive() => never }

@@ -4,8 +4,8 @@
 //! has changed a path, further accesses only see its own work and are not inputs. Files in a tool's
 //! cache are not inputs either: what they were made from takes their place.
 //!
-//! `reads` tracks reads, `changes` tracks writes, and `finish` computes the result. The watcher
-//! names no tool: it asks the [`Rules`] about paths, and `processes` about programs.
+//! `events` receives them, `reads` tracks reads, `changes` tracks writes, and `finish` computes the
+//! result. The watcher asks the [`Rules`] about paths, and `processes` about programs.
 //!
 //! Invariant: an answer that could depend on anything but its inputs is [`Unrecordable`].
 
@@ -17,6 +17,7 @@ pub(super) mod compile;
 mod compilers;
 pub(super) mod cost;
 pub(super) mod declared;
+mod events;
 mod finish;
 mod guests;
 mod hidden;
@@ -42,7 +43,6 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs;
-use std::io::{IsTerminal, stdin};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -68,9 +68,8 @@ use self::test_file::OfTestFile;
 use self::toolchain::Toolchain;
 use self::versions::Version;
 use self::warnings::Warnings;
-use super::config::profile::Profile;
 use super::key::input;
-use super::key::input::{INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH};
+use super::key::input::{Input, Inputs, Kind};
 use super::key::locations::Location;
 use super::key::question::Question;
 use super::key::search_path::Searches;
@@ -84,7 +83,7 @@ use super::workspace::rules::{PathKind, Rules};
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::state::ListedEntry;
-use crate::observe::{Access, Change, Channel, EventSink, Process, Untracked};
+use crate::observe::{Access, EventSink, Untracked};
 
 /// The default hash function would take much of the time of each event.
 type FastMap<K, V> = HashMap<K, V, RandomState>;
@@ -277,159 +276,6 @@ struct Derived {
     unit: UnitId,
     /// The jobs that read it.
     readers: Vec<UnitId>,
-}
-
-impl EventSink for Watcher<'_> {
-    fn on_process(&mut self, process: Process) {
-        self.processes.add(&process);
-        let Some(program) = process.program else { return };
-        self.handled_accesses.clear();
-        if self.processes.traits().compiles
-            && compile::searches_parent(&program.args, &program.env, &self.question.dirs)
-        {
-            self.track_workspace_name();
-        }
-        for profile in &self.processes.traits().profiles {
-            self.locking.on_program(profile, &program);
-            self.warnings.on_program(profile, &program);
-            if self.rules.apply(profile) {
-                self.kinds.clear();
-            }
-        }
-        self.track_program(&program);
-        self.note_toolchain(&program);
-        self.track_names_in_git();
-    }
-
-    fn set_current_process(&mut self, number: usize) {
-        self.current_process = number;
-        self.processes.set_current(number);
-    }
-
-    fn is_tracking(&self) -> bool {
-        self.unrecordable.is_none()
-    }
-
-    fn on_processor_info(&mut self) {
-        if !self.processes.traits().profiles.iter().any(|profile| profile.counts_processors) {
-            self.track_processor();
-        }
-    }
-
-    fn on_detour(&mut self, turn: &Path, path: &Path) {
-        let workspace = &self.question.dirs.workspace;
-        if !turn.starts_with(workspace) && path.starts_with(workspace) {
-            self.track_workspace_name();
-        }
-    }
-
-    fn on_absolute_directory(&mut self, path: &Path) {
-        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if !real.starts_with(&self.question.dirs.workspace) {
-            self.add_other_input(Input::new(Kind::Machine, super::key::input::WAY_OUT));
-        }
-    }
-
-    fn on_kernel_setting(&mut self, name: &str) {
-        self.add_other_input(Input::new(
-            Kind::Machine,
-            [super::key::input::KERNEL_SETTING, name].concat(),
-        ));
-    }
-
-    fn on_terminal_size(&mut self, is_output: bool) {
-        if !self.is_in_check() {
-            let width =
-                Input::new(Kind::Machine, if is_output { OUTPUT_WIDTH } else { INPUT_WIDTH });
-            self.replay_inputs
-                .entry(width)
-                .or_insert_with_key(|it| it.fingerprint(&self.question.dirs));
-        }
-    }
-
-    fn on_access(&mut self, path: &Path, access: Access) {
-        self.stat.begin_access();
-        self.track_unless_handled(path, access);
-        self.stat.end_access();
-    }
-
-    fn on_change(&mut self, path: &Path, change: Change<'_>) {
-        let traits = self.processes.traits();
-        self.stopwatch.on_event(traits.compiles);
-        self.writes.inspect(|writes| writes.on_change(path, change));
-        if self.unrecordable.is_none() {
-            self.track_change(path, change);
-        }
-    }
-
-    fn on_tick(&mut self) {
-        self.writes.map(Writes::mark);
-    }
-
-    fn on_lock(&mut self, path: &Path) {
-        if self.processes.tool().is_some() && matches!(self.kind(path), PathKind::Cache(_)) {
-            self.built_caches.on_lock(path);
-        }
-        // Another process of the command may hold a lock on a file that a part has found. A tool
-        // only waits for that on its own lock file.
-        if self.question.part.is_some()
-            && matches!(self.kind(path), PathKind::Ordinary | PathKind::Temporary)
-            && !self.is_new(path)
-            && !self.rules.is_lock_file(path)
-        {
-            self.mark_unrecordable(Unrecordable::Contact);
-        }
-    }
-
-    fn on_untracked(&mut self, action: Untracked) {
-        let reason = Unrecordable::Untracked(action);
-        let profiles = &self.processes.traits().profiles;
-        let is_tolerated = |it: &&Profile| match action {
-            Untracked::TerminalSetup => it.polls_terminal || it.reads_keys,
-            Untracked::Terminal | Untracked::StandardInput => {
-                it.reads_keys && self.question.embedding.is_none() && stdin().is_terminal()
-            }
-            _ => false,
-        };
-        if profiles.iter().any(is_tolerated) {
-            return;
-        }
-        if action == Untracked::IoUring {
-            if !profiles.iter().any(|profile| profile.probes_io_uring) {
-                self.if_failed = Some(action);
-            }
-            return;
-        }
-        if action == Untracked::FixedPort {
-            self.if_failed.get_or_insert(action);
-            return;
-        }
-        // A job that did this has made its files from more than files.
-        if !reason.is_disturbance() {
-            self.processes.taint();
-        }
-        if reason.urgency() > self.untracked.as_ref().map_or(0, Unrecordable::urgency) {
-            self.untracked = Some(reason.clone());
-        }
-        let hides_files = matches!(
-            action,
-            Untracked::Namespaces | Untracked::Unreadable | Untracked::ForeignArch
-        );
-        // CMake searches `/proc` whenever a program is missing.
-        let is_build = self.processes.has_build_tool() || !self.compared.is_empty();
-        if hides_files || reason.is_due_to_observation() || !is_build {
-            self.mark_unrecordable(reason);
-        }
-    }
-
-    fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
-        self.progress.add_output(bytes);
-        let has_room = self.output.capture(channel, bytes);
-        if !has_room {
-            self.mark_unrecordable(Unrecordable::TooMuchOutput);
-        }
-        has_room
-    }
 }
 
 impl<'a> Watcher<'a> {

@@ -163,6 +163,14 @@ pub(crate) struct UsedPart {
     pub(crate) replayed_from: Option<Supplier>,
 }
 
+impl UsedPart {
+    /// Stands for a test that has passed at this time, and with which an answer therefore expires.
+    pub(crate) fn of_time(made_at: u64) -> Self {
+        let start = Start::new(Topic::default(), u64::MAX);
+        Self { has_passed: true, start, made_at: Some(made_at), ..Self::default() }
+    }
+}
+
 /// The producer of an answer that a run has used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Supplier {

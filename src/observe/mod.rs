@@ -108,6 +108,8 @@ pub(crate) struct Process {
 /// What a successful `exec` has started.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
+    /// The id of its process, which is suspended while it is announced.
+    pub(crate) pid: u32,
     /// The file as passed to `exec`: absolute, with its symlinks unresolved. It may be a script.
     pub(crate) path: PathBuf,
     /// The binary that runs, without symlinks. For a script, this is its interpreter.

@@ -93,6 +93,13 @@ impl Host {
             || Some(time) <= self.settings.expired_until)
     }
 
+    /// The latest time on this node's clock whose answers have expired by now.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) fn last_expired(&self) -> u64 {
+        let earliest = Terms::earliest(self.now(), self.settings.max_age);
+        earliest.saturating_sub(1).max(self.settings.expired_until.unwrap_or(0))
+    }
+
     /// How far the node knows the clock of the producer of `id` to be ahead.
     #[cfg(all(unix, feature = "cli"))]
     pub(crate) async fn lead_of_producer(&self, id: ContentId) -> Result<u64, EvalError> {

@@ -148,7 +148,7 @@ pub(crate) struct Cache {
     pub(crate) markers: Vec<String>,
     /// Any folder in which the tool looks for a file of this name is such a cache.
     pub(crate) found_by: Option<String>,
-    /// Names of files and folders in it that are [`Contents::Validated`] in any case.
+    /// Names or paths of files and folders in it that are [`Contents::Validated`] in any case.
     pub(crate) validated: Vec<String>,
     /// Patterns of the paths within it at which tests keep data. These can be inputs.
     pub(crate) data: Vec<String>,
@@ -521,6 +521,7 @@ const BUILT_IN: &[&str] = &[
     include_str!("../profiles/linters.toml"),
     include_str!("../profiles/make.toml"),
     include_str!("../profiles/maven.toml"),
+    include_str!("../profiles/meson.toml"),
     include_str!("../profiles/nextest.toml"),
     include_str!("../profiles/ninja.toml"),
     include_str!("../profiles/node.toml"),

@@ -50,6 +50,18 @@ impl Identity {
         }
     }
 
+    /// That of this process, with the umask and the limits that a script has given to another.
+    pub(crate) fn of_child(pid: u32) -> Self {
+        let table = std::fs::read_to_string(format!("/proc/{pid}/limits")).unwrap_or_default();
+        let limits = LIMITS.map(|(resource, _, most)| limit_in(&table, resource, most));
+        Self {
+            umask: told_umask(&pid.to_string()).unwrap_or(u32::MAX),
+            limits: limits.map(|[soft, _]| soft),
+            hard_limits: limits.map(|[_, hard]| hard),
+            ..Self::current()
+        }
+    }
+
     pub(crate) fn add_to(self, variables: &mut Variables) {
         variables.add_setting("umask", &self.umask.to_le_bytes());
         variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
@@ -115,12 +127,36 @@ pub(super) fn default_acl(_: &std::path::Path) -> Option<Vec<u8>> {
 
 /// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
 fn umask() -> u32 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let told = status.lines().find_map(|line| line.strip_prefix("Umask:\t"));
-    if let Some(bits) = told.and_then(|bits| u32::from_str_radix(bits, 8).ok()) {
+    if let Some(bits) = told_umask("self") {
         return bits;
     }
     let current = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     rustix::process::umask(current);
     u32::try_from(u64::from(current.bits())).unwrap_or_default()
+}
+
+fn told_umask(process: &str) -> Option<u32> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    u32::from_str_radix(status.lines().find_map(|line| line.strip_prefix("Umask:\t"))?, 8).ok()
+}
+
+/// The soft and the hard value in the text of `/proc/PID/limits`, which has a heading and then a
+/// line for each resource, in the order of their numbers.
+fn limit_in(table: &str, resource: Resource, most: u64) -> [u64; 2] {
+    const NAME_WIDTH: usize = 26;
+    let line = table.lines().nth(resource as usize + 1).and_then(|line| line.get(NAME_WIDTH..));
+    let mut values = line.unwrap_or_default().split_whitespace();
+    [(); 2].map(|()| values.next().and_then(|it| it.parse().ok()).unwrap_or(most).min(most))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kernel_tells_others_what_it_tells_a_process() {
+        let (own, told) = (Identity::current(), Identity::of_child(std::process::id()));
+        assert_eq!((told.limits, told.hard_limits), (own.limits, own.hard_limits));
+        assert_eq!(told.umask, own.umask);
+    }
 }

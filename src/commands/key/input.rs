@@ -178,6 +178,12 @@ impl Input {
         Location::ALL.into_iter().find(|location| *self == Self::location(*location))
     }
 
+    /// Whether it is an [`Input::parent`].
+    pub(crate) fn is_parent(&self) -> bool {
+        let steps = self.name.strip_prefix(PARENT.as_bytes());
+        self.kind == Kind::Machine && steps.is_some_and(|it| it.starts_with(b"../"))
+    }
+
     pub(crate) fn is_path(&self) -> bool {
         self.kind <= Kind::LockFile || self.kind == Kind::PackageScope
     }

@@ -141,8 +141,38 @@ fn word_bytes(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// The names of the variables that a line of code seems to read, as in `$NAME`, `getenv("NAME")` or
 /// `process.env.NAME`.
 pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
+    reads_among(line, is_upper_case)
+}
+
+/// The same with more guesses, for the warning about a variable that is set but withheld: names in
+/// lower case, quoted names, and the ways in which a shell reads one without `$`.
+pub(crate) fn perhaps_read_in(line: &str) -> impl Iterator<Item = &str> {
+    let may_read = line.contains('$') || ["env", "Env", "ENV"].iter().any(|it| line.contains(it));
+    let may_read = may_read || tested_in(line).is_some();
+    let is_named = move |name: &&str| {
+        let (before, rest) = line.split_at(name.as_ptr().addr() - line.as_ptr().addr());
+        let is_quoted = |quote| before.ends_with(quote) && rest[name.len()..].starts_with(quote);
+        ['"', '\'', '`'].into_iter().any(is_quoted)
+            || ["-v ", "printenv "].iter().any(|it| before.ends_with(it))
+    };
+    let arithmetic = line.split("((").skip(1).filter_map(|it| Some(it.split_once("))")?.0));
+    let names = line.split(|c| !is_name_char(c)).filter(|word| is_upper_case(word));
+    let read = may_read.then(|| reads_among(line, |word| !word.is_empty())).into_iter().flatten();
+    read.chain(names.filter(is_named))
+        .chain(arithmetic.flat_map(|it| upper_case_words(it.as_bytes())))
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_'
+}
+
+fn is_upper_case(word: &str) -> bool {
+    word.starts_with(|c: char| c.is_ascii_uppercase())
+        && !word.contains(|c: char| c.is_ascii_lowercase())
+}
+
+fn reads_among(line: &str, is_name: fn(&str) -> bool) -> impl Iterator<Item = &str> {
     const EXPANSIONS: [&str; 6] = ["${", "$(", "ENV{", "$(origin ", "$(value ", "$(flavor "];
-    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let unpacked = unpacked_names(line).next().unwrap_or_default();
     let is_read = move |name: &&str| {
         let before = &line[..name.as_ptr().addr() - line.as_ptr().addr()];
@@ -163,11 +193,7 @@ pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
         }
         before.ends_with('$') || is_argument && callee.to_ascii_lowercase().contains("env")
     };
-    let is_name = |word: &&str| {
-        word.starts_with(|c: char| c.is_ascii_uppercase())
-            && !word.contains(|c: char| c.is_ascii_lowercase())
-    };
-    line.split(move |c| !is_name_char(c)).filter(is_name).filter(is_read)
+    line.split(|c| !is_name_char(c)).filter(move |word| is_name(word)).filter(is_read)
 }
 
 /// Prepares a text for [`read_in`]: formatters move the arguments of a long call to the next line,
@@ -258,5 +284,20 @@ mod tests {
             assert_eq!(read_in(line).collect::<Vec<_>>(), ["NAME"], "{line}");
         }
         assert_eq!(read_in("metavar='PATH', env PATH, é$é").count(), 0);
+    }
+
+    #[test]
+    fn the_warning_knows_more_ways_to_read_a_variable() {
+        for (line, name) in [
+            ("[ -z \"${strict:-}\" ]", "strict"),
+            ("os.getenv('http_proxy')", "http_proxy"),
+            ("if (( STRICT > 1 )); then", "STRICT"),
+            ("[[ -v STRICT ]]", "STRICT"),
+            ("printenv STRICT", "STRICT"),
+            ("KEY = \"STRICT\"", "STRICT"),
+        ] {
+            assert_eq!(perhaps_read_in(line).collect::<Vec<_>>(), [name], "{line}");
+        }
+        assert_eq!(perhaps_read_in("STRICT = 'in STRICT mode' # the env is strict").count(), 0);
     }
 }

@@ -111,12 +111,14 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn on_contact(&mut self, other: Option<usize>) {
+        self.pass_contact_on(other);
         // A runner ends each of its workers with a signal.
         let is_routine = self.is_runner() && other.is_some();
         self.note_contact(other, if is_routine { Some(self.current) } else { other });
     }
 
     fn on_socket(&mut self, owner: usize) {
+        self.pass_contact_on(Some(owner));
         self.note_contact(None, Some(owner));
     }
 
@@ -160,6 +162,19 @@ impl Parts<'_, '_> {
             part.with(|watcher| {
                 watcher.set_current_process(*number);
                 act(watcher);
+            });
+        }
+    }
+
+    /// Tells the watchers of a contact. Each has its own number for the other process.
+    fn pass_contact_on(&mut self, other: Option<usize>) {
+        self.whole.on_contact(other);
+        let of_other = other.and_then(|it| self.processes.get(it)).map_or(&[][..], |it| &it.parts);
+        for (id, number) in self.processes.get(self.current).into_iter().flat_map(|it| &it.parts) {
+            let Some(part) = self.running.get_mut(id) else { continue };
+            part.with(|watcher| {
+                watcher.set_current_process(*number);
+                watcher.on_contact(of_other.iter().find(|it| it.0 == *id).map(|it| it.1));
             });
         }
     }

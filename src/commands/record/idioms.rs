@@ -63,12 +63,21 @@ pub(super) fn asks_for_folder_name(code: &[u8]) -> bool {
             .any(takes_directory)
 }
 
-/// Whether code reads the `PATH` for more than to extend it, which names it twice in a line.
+/// Whether code reads the `PATH` for more than to extend it.
 pub(super) fn examines_path(code: &[u8]) -> bool {
-    String::from_utf8_lossy(code).lines().any(|line| {
-        variables::words(line.as_bytes()).filter(|word| *word == "PATH").count() == 1
-            && variables::read_in(line).any(|name| name == "PATH")
-    })
+    let reads_path = |code: &str| variables::read_in(code).any(|name| name == "PATH");
+    let extends_path = |line: &str| {
+        let words = variables::words(line.as_bytes()).filter(|word| *word == "PATH");
+        let [target, _] = words.collect::<Vec<_>>()[..] else { return false };
+        let (before, rest) = line.split_at(target.as_ptr().addr() - line.as_ptr().addr());
+        let value = rest[target.len()..].trim_start_matches(['"', '\'', ']', ' ', '\t', '+']);
+        !["$", "${", "$("].iter().any(|start| before.ends_with(start))
+            && value.starts_with(['=', ':', ','])
+            && !value.starts_with("==")
+            && reads_path(value)
+    };
+    let code = variables::with_calls_joined(&String::from_utf8_lossy(code));
+    code.lines().any(|line| line.contains("PATH") && reads_path(line) && !extends_path(line))
 }
 
 #[cfg(test)]
@@ -89,5 +98,22 @@ mod tests {
         }
         let others = ["$(notdir $(SOURCES)) $(CURDIR)", "basename $0; pwd", "basename"];
         assert_eq!(others.map(|code| asks_for_folder_name(code.as_bytes())), [false; 3]);
+    }
+
+    #[test]
+    fn examining_the_path_is_told_from_extending_it() {
+        for (code, examines) in [
+            ("export PATH=bin:$PATH", false),
+            ("export PATH := $(CURDIR)/bin:$(PATH)", false),
+            ("env['PATH'] = 'bin:' + os.environ.get(\n'PATH')", false),
+            ("{ PATH: `bin:${process.env.PATH}` }", false),
+            ("os.Setenv(\"PATH\", dir+os.Getenv(\"PATH\"))", false),
+            ("echo $PATH", true),
+            ("case :$PATH: in *:bin:*) ;; *) echo add bin to your PATH", true),
+            ("assert 'bin' in os.environ['PATH'], 'PATH lacks bin'", true),
+            ("os.environ.get(\n'PATH')", true),
+        ] {
+            assert_eq!(examines_path(code.as_bytes()), examines, "{code}");
+        }
     }
 }

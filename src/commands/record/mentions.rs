@@ -121,7 +121,7 @@ pub(crate) fn find(
             names.add_variables(&observed.served_code);
             names.add_variables_of_tools(&observed.variable_lists);
             found.extend(names.add_read_files(observed, &printed_locations));
-            found.extend(named_outside(&observed.read_outside, dirs, &mut names.composed));
+            found.extend(named_outside(&observed.read_outside, question, &mut names.composed));
             found.extend(names.composed.leads_back().then(|| Input::location(Location::Workspace)));
             if question.part.is_some() {
                 names.add_scripts(&observed.read_outside);
@@ -331,7 +331,7 @@ impl<'a> Names<'a> {
         let install_dirs = self.question.install_dirs();
         for path in outside.iter().filter(|it| !SYSTEM_DIRS.iter().any(|dir| it.starts_with(dir))) {
             let Some(text) = read_searched_text(path) else { continue };
-            if text.starts_with(b"#!") || !install_dirs.iter().any(|dir| path.starts_with(dir)) {
+            if is_users_script(path, &text, &install_dirs) {
                 self.add_variables(&text);
             }
         }
@@ -415,8 +415,12 @@ impl<'a> Names<'a> {
 ///
 /// One that names this checkout, as an editable install does, leads here from the others too. And
 /// settings may apply to another checkout only, as those of `rustup override` do.
-fn named_outside(files: &[PathBuf], dirs: &BaseDirs, composed: &mut Composed<'_>) -> Vec<Input> {
-    let mut found = Vec::new();
+fn named_outside(
+    files: &[PathBuf],
+    question: &Question,
+    composed: &mut Composed<'_>,
+) -> Vec<Input> {
+    let (dirs, install_dirs, mut found) = (&question.dirs, question.install_dirs(), Vec::new());
     for path in files {
         let Some(text) = read_searched_text(path) else { continue };
         let pieces = locations::split(&text, dirs);
@@ -426,7 +430,10 @@ fn named_outside(files: &[PathBuf], dirs: &BaseDirs, composed: &mut Composed<'_>
             composed.add_outside(path, &text);
             found.extend(names(Location::Home).then(|| Input::location(Location::Home)));
         }
-        if names(Location::Workspace) || locations::spells_workspace_from_home(&text, dirs) {
+        if names(Location::Workspace)
+            || locations::spells_workspace_from_home(&text, dirs)
+            || is_users_script(path, &text, &install_dirs) && asks_for_folder_name(&text)
+        {
             found.push(Input::location(Location::Workspace));
         }
         let is_installed = path.starts_with("/usr/lib") || path.starts_with("/usr/share");
@@ -441,6 +448,13 @@ fn named_outside(files: &[PathBuf], dirs: &BaseDirs, composed: &mut Composed<'_>
         }
     }
     found
+}
+
+/// Whether a text outside the project may be a script, and is neither the system's nor a library of
+/// installed software.
+fn is_users_script(path: &Path, text: &[u8], install_dirs: &[PathBuf]) -> bool {
+    !SYSTEM_DIRS.iter().any(|dir| path.starts_with(dir))
+        && (text.starts_with(b"#!") || !install_dirs.iter().any(|dir| path.starts_with(dir)))
 }
 
 /// The words of a text that could be names of files.

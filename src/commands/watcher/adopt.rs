@@ -129,6 +129,9 @@ impl<'a> Watcher<'a> {
         if let Some(location) = input.as_location() {
             self.hidden.locations.insert(location);
             self.builds_outside_checks |= !self.is_in_check();
+        } else if input.is_parent() {
+            self.hidden.parents.insert(input.clone());
+            self.builds_outside_checks |= !self.is_in_check();
         } else if input.kind == Kind::Variable && name == "PWD" {
             self.hidden.has_spelling = true;
         } else if input.kind == Kind::Variable && name == ALL_VARIABLES {

@@ -28,7 +28,9 @@ impl Watcher<'_> {
     /// Examines a file that is read. Bytecode counts wherever it is, even in `ignore`.
     /// `named` is its path with symlinks.
     pub(super) fn track_bytecode(&mut self, named: &Path, path: &Path) {
-        if path.extension().is_none_or(|it| it != "pyc") || self.is_changed(path) {
+        let is_pyc = path.extension().is_some_and(|it| it == "pyc");
+        let cache = named.parent().filter(|dir| dir.ends_with("__pycache__"));
+        if !is_pyc && cache.is_none() || self.is_changed(path) {
             return;
         }
         let traits = self.processes.traits();
@@ -41,15 +43,15 @@ impl Watcher<'_> {
         if self.rules.is_installed(named) || self.rules.is_installed(path) || !path.is_file() {
             return;
         }
-        let cache = named.parent().filter(|dir| dir.ends_with("__pycache__"));
         // The source is ignored too, as in the temporary directory of pytest.
         if cache.and_then(Path::parent).is_some_and(|dir| self.kind(dir) == PathKind::Ignored) {
             return;
         }
-        let source = possible_sources(named).into_iter().find(|it| it.is_file());
+        let source = possible_sources(named).into_iter().find(|it| is_pyc && it.is_file());
         let bytecode = match &source {
             Some(source) => examine(path, source).unwrap_or(Bytecode::NotTrusted),
-            // A program may load a source with any name.
+            // A program may load a source with any name. numba keeps its machine code there, and
+            // misses changes of the modules that a function uses.
             None if is_python && cache.is_some() => Bytecode::InDoubt,
             None => Bytecode::NotTrusted,
         };

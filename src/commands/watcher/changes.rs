@@ -83,7 +83,10 @@ impl Watcher<'_> {
             }
             // A directory or hard link often serves as a lock. `Metadata` keeps it an input even if
             // it is removed again.
-            Change::CreateDir => self.track_if_ordinary(&resolved, Exposure::Metadata),
+            Change::CreateDir => {
+                self.note_missing_data(&resolved, self.rules.kind(&resolved));
+                self.track_if_ordinary(&resolved, Exposure::Metadata);
+            }
             // `resolved` is the new hard link, and `from` the existing file.
             Change::Link { from } => {
                 self.track_if_ordinary(&resolved, Exposure::Metadata);

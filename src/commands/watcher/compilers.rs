@@ -12,6 +12,7 @@ use memchr::memmem;
 use super::FastSet;
 use crate::commands::config::part::PartRule;
 use crate::commands::config::patterns::any_matches;
+use crate::commands::key::input::Input;
 use crate::commands::key::locations;
 use crate::commands::key::locations::Location;
 use crate::commands::key::question::Question;
@@ -44,6 +45,8 @@ struct Calls<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Hidden {
     pub(super) locations: BTreeSet<Location>,
+    /// The [`Input::parent`]s of the checkout whose paths they may have.
+    pub(super) parents: BTreeSet<Input>,
     /// Whether they depend on how `PWD` spells the current directory.
     pub(super) has_spelling: bool,
     /// A word with which they depend on the clock.

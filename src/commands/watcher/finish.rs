@@ -195,27 +195,26 @@ impl Watcher<'_> {
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
         self.compilers.search_piped(&self.question.argv, &own);
         let skipping = self.skipping(&changes, &written, &read);
+        let read = Vec::from_iter(read);
+        let tool_variables = [self.tool_variables(), self.variables_of_sources(&read)].concat();
         let (inside, outside): (Vec<_>, _) =
             read.into_iter().partition(|path| path.starts_with(&dirs.workspace));
         let mut hidden = std::mem::take(&mut self.hidden);
         self.compilers.add_hidden(self.question, &mut hidden);
         let always_runs = self.processes.always_runs.take().or(hidden.clock_word.take());
+        let failed = (!is_success).then_some(&written);
         Ok(Observed {
             always_runs: always_runs.or_else(|| self.unrestorable_header(&changes)),
             inputs,
             doubt,
             left,
-            if_failed: if is_success {
-                Inputs::new()
-            } else {
-                self.conditions_of_failure(&written)
-            },
+            if_failed: failed.map(|it| self.conditions_of_failure(it)).unwrap_or_default(),
             updates: self.reasons_for_updates(),
             hidden: self.hidden_inputs(&hidden),
             builds_outside_checks: self.builds_outside_checks,
             not_understood: hidden.unknown,
             has_run_own_code,
-            tool_variables: self.tool_variables(),
+            tool_variables,
             outputs: self.outputs(),
             logs: self.logs(&written),
             skipping,
@@ -330,6 +329,7 @@ impl Watcher<'_> {
             self.add_times(&mut inputs);
         }
         inputs.extend(locations.into_iter().map(|it| Input::location(it).now(dirs)));
+        inputs.extend(hidden.parents.iter().map(|it| it.clone().now(dirs)));
         if hidden.has_spelling {
             inputs.extend([Input::new(Kind::Variable, "PWD").now(dirs)]);
         }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::FastMap;
 use super::modes::Capture;
+use super::results::go;
 use crate::commands::config::aliases;
 use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::config::patterns::any_matches;
@@ -92,8 +93,9 @@ pub(super) struct Unit<'a> {
     pub(super) is_test: bool,
     /// The directory that `job_folder` names, if it is a build script.
     pub(super) script_folder: Option<PathBuf>,
-    /// The program, if it is a test of go.
+    /// The program, if it runs or links a test of go.
     pub(super) go_test: Option<PathBuf>,
+    pub(super) is_go_link: bool,
 }
 
 impl Unit<'_> {
@@ -293,6 +295,17 @@ impl<'a> Processes<'a> {
         }
     }
 
+    /// Notes that the current process reaches the process with this number, or any. The units that
+    /// lack the other end depend on more than their own uses.
+    pub(super) fn add_contact(&mut self, other: Option<usize>) {
+        let other = other.and_then(|number| self.all.get(number)).map_or(ROOT, |(_, unit)| *unit);
+        let shared: Vec<_> = self.ancestors(other).collect();
+        let apart = self.ancestors(self.unit()).take_while(|unit| !shared.contains(unit));
+        for unit in apart.collect::<Vec<_>>() {
+            self.units[unit].is_tainted = true;
+        }
+    }
+
     /// Notes that the current process changes a path.
     pub(super) fn add_change(&mut self, path: &Path) {
         if self.has_build_tool() {
@@ -359,8 +372,6 @@ impl<'a> Processes<'a> {
         let text = |text: &OsString| text.to_string_lossy().into_owned();
         let line: Vec<_> = program.args.iter().map(text).collect();
         let args = line.get(1..).unwrap_or_default();
-        // `cargo` is often a symlink to `rustup`, and `sh` one to `dash`.
-        let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
         let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
         let executable = program.executable.clone();
         let mut traits = Traits { executable, compiler: parent.compiler, ..Traits::default() };
@@ -372,13 +383,7 @@ impl<'a> Processes<'a> {
         traits.is_helper = self.tools(unit).any(|it| it.is_helper(name, args))
             && is_installed_binary(program, self.dirs);
         traits.overwrites_outputs = traits.is_helper;
-        let mut profiles = self.profiles.of(&[&names[0], &names[1]], args);
-        // A compiler vouches for the programs that it starts, which are large to search.
-        profiles.retain(|(profile, _)| {
-            let is_vouched_for =
-                parent.compiles && profile.parts.iter().all(|it| it.never.is_some());
-            is_vouched_for || profile.identifies(&program.executable)
-        });
+        let profiles = self.profiles_of(program, args, parent);
         traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
         traits.is_captured = parent.is_captured || self.capture.on_program(program, &profiles);
         for (profile, own_args) in profiles {
@@ -417,9 +422,28 @@ impl<'a> Processes<'a> {
         }
         if traits.results == Some(Results::Go) && args.iter().any(|arg| arg == "test") {
             let env = Environment::new(&program.env, &[], self.dirs);
-            traits.go_env = Some(Arc::new(env.with_identity(Identity::current())));
+            traits.go_env = Some(Arc::new(env.with_identity(Identity::of_child(program.pid))));
         }
         (Rc::new(traits), unit)
+    }
+
+    /// The profiles that apply to a program, each with the arguments that are meant for it.
+    fn profiles_of<'t>(
+        &self,
+        program: &Program,
+        args: &'t [String],
+        parent: &Traits<'a>,
+    ) -> Vec<(&'a Profile, &'t [String])> {
+        // `cargo` is often a symlink to `rustup`, and `sh` one to `dash`.
+        let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
+        let mut profiles = self.profiles.of(&[&names[0], &names[1]], args);
+        // A compiler vouches for the programs that it starts, which are large to search.
+        profiles.retain(|(profile, _)| {
+            let is_vouched_for =
+                parent.compiles && profile.parts.iter().all(|it| it.never.is_some());
+            is_vouched_for || profile.identifies(&program.executable)
+        });
+        profiles
     }
 
     /// If `unit` is a job of a build tool, notes whether the program is a test or a build script.
@@ -442,14 +466,13 @@ impl<'a> Processes<'a> {
         }
     }
 
-    /// Adds a unit for a child of go, if go may keep its result. With `-exec`, the command line
-    /// starts with another program than the test.
+    /// Adds a unit for a child of go that is skipped if go has the result of a test.
     fn add_go_test(&mut self, parent: UnitId, line: &[String]) -> Option<UnitId> {
-        let log = line.iter().position(|arg| arg.starts_with("-test.testlogfile="))?;
-        let program = Path::new(&line[log.checked_sub(1)?]);
-        let program = program.canonicalize().ok()?;
+        let (program, is_link) = go::test_program(line)?;
+        let program = program.parent()?.canonicalize().ok()?.join(program.file_name()?);
         let unit = self.add_unit(parent, None);
         self.units[unit].go_test = Some(program);
+        self.units[unit].is_go_link = is_link;
         Some(unit)
     }
 

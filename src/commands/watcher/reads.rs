@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::processes::Use;
 use super::versions::{self, Version};
-use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
+use super::{AccessedPath, Derived, Exposure, Listing, Watcher, exists, fingerprint};
 use crate::commands::config::aliases;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{Contents, GitUse, Profile, Targets};
@@ -147,6 +147,7 @@ impl Watcher<'_> {
             }
             PathKind::Ordinary | PathKind::Temporary => {
                 self.note_look_of_ruff(path, exposure);
+                self.note_missing_data(path, kind);
                 // A build tool asks for the time of every file, which says nothing about one job.
                 if targets.is_none() || exposure == Exposure::Content || self.is_tool_setting(path)
                 {
@@ -176,6 +177,14 @@ impl Watcher<'_> {
         }
         if self.accessed.len() + self.listed.len() > MAX_INPUTS {
             self.mark_unrecordable(Unrecordable::TooManyInputs);
+        }
+    }
+
+    /// Makes it an input that a test has found none of its data in a cache. That holds even if the
+    /// command has only just made the cache, and whatever the name is.
+    pub(super) fn note_missing_data(&mut self, path: &Path, kind: PathKind) {
+        if kind == PathKind::Temporary && self.rules.is_cache_data(path) && !exists(path) {
+            self.add_other_input(Input::at(Kind::Existence, path, &self.question.dirs));
         }
     }
 

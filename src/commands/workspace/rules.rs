@@ -6,7 +6,8 @@
 //! Invariant: a path that is not an input either cannot affect the answer, or is in a cache whose
 //! files are shown to be current in another way.
 
-use std::ffi::OsStr;
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use globset::GlobSet;
@@ -52,6 +53,8 @@ pub(crate) struct Rules<'a> {
     reinstalled: Vec<Place>,
     caches: Vec<(Place, &'a Cache)>,
     relocatable: Vec<(Place, &'a [String])>,
+    /// The variables in patterns of `downloads`, with the values that tools have started with.
+    download_variables: BTreeSet<(&'a str, PathBuf)>,
 }
 
 impl<'a> Rules<'a> {
@@ -74,6 +77,7 @@ impl<'a> Rules<'a> {
             reinstalled: Vec::new(),
             caches: Vec::new(),
             relocatable: Vec::new(),
+            download_variables: BTreeSet::new(),
         };
         for (profile, _) in project.profiles().of(&[""], &[]) {
             rules.apply(profile);
@@ -115,6 +119,14 @@ impl<'a> Rules<'a> {
         true
     }
 
+    /// Notes the variables of a program, which a script may have set anew.
+    pub(crate) fn note_variables(&mut self, profile: &'a Profile, env: &[(OsString, OsString)]) {
+        for name in profile.downloads.iter().filter_map(|pattern| variable_in(pattern)) {
+            let values = env.iter().filter(|(it, _)| it == name);
+            self.download_variables.extend(values.map(|(_, value)| (name, value.into())));
+        }
+    }
+
     /// Notes that a program with this profile looks for `path`, which may show where its cache is.
     /// Returns whether that cache is new.
     pub(crate) fn discover(&mut self, profile: &'a Profile, path: &Path) -> bool {
@@ -139,9 +151,7 @@ impl<'a> Rules<'a> {
         } else if self.is_in(&self.scratch, path) {
             PathKind::Cache(Contents::Validated)
         } else if let Some((cache, below)) = self.cache_of(path) {
-            let is_validated =
-                below.iter().any(|name| any_matches(&cache.validated, name.as_encoded_bytes()));
-            if is_validated {
+            if is_validated(cache, below) {
                 PathKind::Cache(Contents::Validated)
             } else if any_matches(&cache.data, below.as_os_str().as_encoded_bytes()) {
                 PathKind::Temporary
@@ -153,6 +163,11 @@ impl<'a> Rules<'a> {
         } else {
             PathKind::Ordinary
         }
+    }
+
+    /// Whether a temporary path is one at which tests keep their data in a cache.
+    pub(crate) fn is_cache_data(&self, temporary: &Path) -> bool {
+        self.cache_of(temporary).is_some()
     }
 
     /// Whether a build tool would take a file at this path for its own work, whatever the project's
@@ -189,9 +204,9 @@ impl<'a> Rules<'a> {
                 && names.next().is_some()
         };
         let is_moved = |pattern: &String| {
-            let variable = pattern.strip_prefix('$').and_then(|it| it.split('/').next());
-            let dir = variable.and_then(|it| self.question.variable(it)).map(PathBuf::from);
-            dir.is_some() && dir != self.question.dirs.home.as_ref().map(|home| home.join(name))
+            let usual = self.question.dirs.home.as_ref().map(|home| home.join(name));
+            let mut values = self.download_variables.iter();
+            values.any(|(it, dir)| Some(*it) == variable_in(pattern) && Some(dir) != usual.as_ref())
         };
         let mut lists = self.applied.iter().map(|profile| &profile.downloads);
         lists.any(|list| list.iter().any(is_below) && !list.iter().any(is_moved))
@@ -315,6 +330,21 @@ impl<'a> Rules<'a> {
     fn workspace(&self) -> &Path {
         &self.question.dirs.workspace
     }
+}
+
+/// The variable with which a pattern begins.
+fn variable_in(pattern: &str) -> Option<&str> {
+    pattern.strip_prefix('$')?.split('/').next()
+}
+
+/// Whether `validated` has one of the names in a path within a cache, or that whole path.
+fn is_validated(cache: &Cache, below: &Path) -> bool {
+    let is_path = |pattern: &String| {
+        pattern.contains('/')
+            && any_matches(std::slice::from_ref(pattern), below.as_os_str().as_encoded_bytes())
+    };
+    below.iter().any(|name| any_matches(&cache.validated, name.as_encoded_bytes()))
+        || cache.validated.iter().any(is_path)
 }
 
 /// Joins a relative path to a folder that need not exist.

@@ -243,6 +243,7 @@ fn read_program(pid: u32, path: Option<PathBuf>) -> Option<Program> {
     let executable = read_proc_link(pid, "exe").ok().map(|exe| OsString::from_vec(exe).into());
     let path = path.or_else(|| executable.clone())?;
     Some(Program {
+        pid,
         executable: executable.unwrap_or_else(|| path.clone()),
         path,
         args: args.into_iter().map(OsString::from_vec).collect(),

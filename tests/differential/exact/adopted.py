@@ -91,3 +91,9 @@ class Adopted(Case):
         self.prepare("rm cur")
         self.passes("./job")
         self.assertEqual(self.prepare("readlink cur"), "v1\n")
+
+    def test_a_part_has_printed_the_parent_of_the_checkout(self):
+        for name in ["one/app", "two/app"]:
+            self.checkout({"job": sh("$RUN realpath .. | gzip -n > place.gz"), "title": ""}, name)
+            self.passes("./job")
+            self.assertEqual(self.prepare("zcat place.gz"), f"{self.here.parent}\n")

@@ -46,6 +46,21 @@ class Caches(Case):
         self.prepare("rm __pycache__/*")
         self.assert_passes_as_bare(command)
 
+    def test_a_library_keeps_more_than_bytecode_beside_it(self):
+        # numba does so with its machine code.
+        test = """import pathlib, unittest
+class One(unittest.TestCase):
+    def test(self):
+        kept = pathlib.Path("__pycache__/one.nbi")
+        self.assertEqual((kept if kept.exists() else pathlib.Path("value")).read_text(), "old")
+"""
+        files, command = {"test_one.py": test, "value": "new"}, f"{sys.executable} -m unittest"
+        self.checkout(files)
+        self.write({"__pycache__/one.nbi": "old"})
+        self.passes(command)
+        self.checkout(files, "second")
+        self.assert_fails_as_bare(command)
+
     def test_a_source_is_named_like_a_document(self):
         write(self.base, {"bin/ruff": sh("test -s LICENSE_*")})
         self.checkout({"LICENSE_check.py": "text"})

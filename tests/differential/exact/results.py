@@ -3,14 +3,17 @@
 import atexit
 import functools
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
 
-from .support import EVALMESH, ROOT, Case, needs, sh, write
+from .support import EVALMESH, ROOT, Case, needs, sh
 
 GO_TEST = "go test ./..."
 LINT_TOOLS = ROOT / "target/lint/venv/bin"
+IMPORTS = {"ruff.toml": 'lint.select = ["I"]\n', "main.py": "import helper\nimport numpy\n"}
+PYTHON_TOOLS = ["pytest==9.2.0", "hypothesis==6.179.0"]
 
 
 @functools.cache
@@ -19,6 +22,16 @@ def go_cache():
     folder = tempfile.mkdtemp(prefix="go-", dir=ROOT / "target/tmp")
     atexit.register(shutil.rmtree, folder)
     return folder
+
+
+@functools.cache
+def python_tools():
+    """The directory with the programs of PYTHON_TOOLS."""
+    venv = ROOT / "target/tmp/exact-venv"
+    if not (venv / "bin/pip").exists():
+        subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+    subprocess.run([venv / "bin/pip", "install", "--quiet", *PYTHON_TOOLS], check=True)
+    return venv / "bin"
 
 
 def go_package(name, script):
@@ -86,6 +99,7 @@ class GoResults(Case):
         self.assert_in_doubt(f"env MODE=other {GO_TEST}")
         self.assert_in_doubt(TERM_PROGRAM="ambient")
         self.assert_in_doubt(under="./masked")
+        self.assert_in_doubt(f"./masked {GO_TEST}")
 
     @needs("go")
     def test_a_test_has_run_unobserved_and_its_output_is_discarded(self):
@@ -103,6 +117,63 @@ class GoResults(Case):
         self.assert_in_doubt()
 
     @needs("go")
+    def test_a_skipped_test_has_tried_a_port(self):
+        with socket.socket() as unused:
+            unused.bind(("127.0.0.1", 0))
+            self.module(f'! bash -c ": < /dev/tcp/127.0.0.1/{unused.getsockname()[1]}"')
+            self.passes(GO_TEST)
+            unused.listen()
+            self.assert_in_doubt()
+
+    @needs("go", "socat")
+    def test_a_skipped_test_has_asked_a_server_of_the_command(self):
+        self.module("socat -u UNIX-CONNECT:../socket,retry=500,interval=0.02 - | grep -q good")
+        server = "socat -U UNIX-LISTEN:socket OPEN:data &"
+        self.write({"job": sh(server, GO_TEST, "wait")})
+        self.passes("./job")
+        self.assert_in_doubt()
+
+    @needs("go")
+    def test_the_command_has_prepared_the_project_for_a_skipped_test(self):
+        self.module("grep -q good ../link && ! [ -e ../title ]")
+        self.write({"job": sh('ln -sfn "$1" link', '[ -n "$2" ] || rm -f title', GO_TEST)})
+        self.write({"other": "bad\n"})
+        self.passes("./job data")
+        self.assert_in_doubt("./job other")
+        self.write({"title": ""})
+        self.assert_in_doubt("./job data keep")
+
+    @needs("go", "cc")
+    def test_a_skipped_test_was_linked_with_a_library(self):
+        self.module("true")
+        self.write({
+            "one/a.go": """package one
+// #cgo LDFLAGS: -L${SRCDIR}/.. -lvalue
+// int value(void);
+import "C"
+func Value() int { return int(C.value()) }
+""",
+            "one/a_test.go": """package one
+import "testing"
+func TestA(t *testing.T) { if Value() != 1 { t.Fail() } }
+""",
+        })
+        library = "echo 'int value() { return '$N'; }' | cc -xc -c - -o v.o; ar r libvalue.a v.o"
+        self.prepare(library, N="1")
+        self.passes(GO_TEST)
+        self.prepare(library, N="2")
+        self.assert_in_doubt()
+
+    @needs("go")
+    def test_a_result_of_go_expires_with_the_answer(self):
+        self.module("true")
+        self.passes(GO_TEST)
+        self.prepare("sleep 1.1")
+        self.assertNotIn("(cached)", self.passes(f"--max-age 1s {GO_TEST}").stdout)
+        self.prepare(f'"$EVALMESH" run --forget {GO_TEST}')
+        self.assertNotIn("(cached)", self.passes(GO_TEST).stdout)
+
+    @needs("go")
     def test_an_origin_outlasts_the_renewal_of_its_entry(self):
         self.module("true")
         self.env["GOCACHE"] = f"{self.base}/cache"
@@ -118,14 +189,12 @@ class GoResults(Case):
 
 
 class RuffResults(Case):
-    SOURCE = {"ruff.toml": 'lint.select = ["I"]\n', "main.py": "import helper\nimport numpy\n"}
-
     def setUp(self):
         super().setUp()
         if not (LINT_TOOLS / "ruff").exists():
             subprocess.run([ROOT / "tests/lint/run.sh", "install"], check=True)
         self.env["PATH"] = f"{LINT_TOOLS}:{self.env['PATH']}"
-        self.checkout(self.SOURCE | {"other.py": ""})
+        self.checkout(IMPORTS | {"other.py": ""})
 
     def test_a_new_module_changes_the_order_of_imports(self):
         for prepare in [self.passes, self.prepare]:
@@ -137,10 +206,19 @@ class RuffResults(Case):
     def test_an_answer_from_a_warm_cache_depends_on_the_modules(self):
         self.passes("ruff check main.py")
         self.passes("ruff check main.py other.py")
-        self.checkout(self.SOURCE | {"other.py": ""}, "second")
+        self.checkout(IMPORTS | {"other.py": ""}, "second")
         self.assertTrue(self.passes("ruff check main.py other.py").is_replayed)
         self.write({"helper.py": ""})
         self.assert_fails_as_bare("ruff check main.py other.py")
+
+    @needs("make")
+    def test_a_job_that_has_used_a_warm_cache_depends_on_the_modules(self):
+        self.write({".gitignore": "linted\n", "Makefile": "linted: main.py\n\truff check; >$@\n"})
+        self.passes("ruff check")
+        self.passes("make")
+        self.write({"helper.py": ""})
+        self.passes("make")
+        self.assertIn("not green", self.shell('"$EVALMESH" ran make').stdout)
 
     def test_a_current_cache_is_kept(self):
         self.passes("ruff check")
@@ -152,14 +230,33 @@ class RuffResults(Case):
 
 
 class PytestData(Case):
+    def project(self, test):
+        self.env["PATH"] = f"{python_tools()}:{self.env['PATH']}"
+        self.checkout({"pytest.ini": "", "test_app.py": test})
+
     def test_a_test_reads_a_value_of_the_fixture(self):
-        # The profile goes by the name. This is what `cache.get("app/ready")` reads.
-        script = "import os, sys\nsys.exit(os.path.exists('.pytest_cache/v/app/ready'))\n"
-        write(self.base, {"bin/pytest": f"#!{sys.executable}\n{script}"})
-        self.env["PATH"] = f"{self.base}/bin:{self.env['PATH']}"
-        self.checkout({})
+        keys = ["app/ready", "app/cache", "app/3f9a1c77d2e84b06"]
+        self.project(f"def test(cache):\n    assert not any(cache.get(it, 0) for it in {keys})\n")
         self.passes("pytest")
-        self.write({".pytest_cache/v/cache/nodeids": "[]"})
         self.assertTrue(self.passes("pytest").is_replayed)
-        self.write({".pytest_cache/v/app/ready": "true"})
+        for key in keys:
+            self.write({f".pytest_cache/v/{key}": "true"})
+            self.assert_fails_as_bare("pytest")
+            self.prepare("rm -r .pytest_cache/v/app")
+
+    def test_a_test_lists_a_directory_of_the_fixture(self):
+        self.project("def test(cache):\n    assert not list(cache.mkdir('app').iterdir())\n")
+        self.passes("pytest")
+        self.write({".pytest_cache/d/app/old": ""})
+        self.assert_fails_as_bare("pytest")
+
+    def test_hypothesis_has_found_an_example(self):
+        self.project("""import os
+from hypothesis import given, settings, strategies
+@given(strategies.just(0) | strategies.integers(1))
+@settings(phases=["reuse", "generate"], max_examples=1000 if os.environ.get("LONG") else 1)
+def test(number): assert number == 0
+""")
+        self.passes("pytest")
+        self.prepare("! pytest", LONG="1")
         self.assert_fails_as_bare("pytest")

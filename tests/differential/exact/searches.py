@@ -56,6 +56,29 @@ class Searches(Case):
             self.checkout({}, name)
             self.assertEqual(self.passes("cat ../.env", HOME=f"{self.base}/home").stdout, expected)
 
+    @needs("make")
+    def test_a_shared_makefile_or_script_takes_the_name_of_the_checkout(self):
+        write(self.base, {"common.mk": "all:\n\t@echo $(notdir $(CURDIR)) | gzip -n > $(OUT)\n",
+                          "bin/pack": sh('basename "$PWD" | gzip -n > "$1"')})
+        self.env["PATH"] = f"{self.base}/bin:{self.env['PATH']}"
+        for name in ["one", "two"]:
+            self.checkout({"Makefile": "include ../common.mk\n", "title": ""}, name)
+            self.passes("make OUT=a.gz")
+            self.passes("pack b.gz")
+            self.assertEqual(self.prepare("zcat a.gz b.gz").split(), [name] * 2)
+
+    @needs("cargo")
+    def test_a_script_moves_the_home_of_cargo(self):
+        write(self.base, {"home/.cargo/config.toml": "[env]\nFROM_HOME = 'yes'\n"})
+        self.env["HOME"] = f"{self.base}/home"
+        del self.env["CARGO_HOME"]
+        files = crate({"src/lib.rs": 'pub const A: &str = env!("FROM_HOME");\n',
+                       "job": sh(f"CARGO_HOME={self.base}/cargo cargo check -q")})
+        self.checkout(files, "home/app")
+        self.passes("./job")
+        self.checkout(files, "out/app")
+        self.assert_fails_as_bare("./job")
+
     @needs("cargo")
     def test_the_settings_in_the_home_of_cargo_apply_to_all_checkouts(self):
         write(self.base, {"home/.cargo/config.toml": "[build]\njobs = 1\n"})

@@ -230,3 +230,16 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
                        "Makefile": "all:\n\t@echo $(flavour)\n"})
         self.assertNotIn("flavour", self.passes("make").stderr)
         self.assertIn("flavour", self.passes("make", flavour="debug").stderr)
+
+    @needs("cargo")
+    def test_a_warm_build_says_that_a_variable_of_a_skipped_source_is_withheld(self):
+        test = '#[test] fn t() { assert!(std::env::var("STRICT").is_err()) }\n'
+        listed = 'variables = ["PATH", "HOME", "CARGO_*", "RUSTUP_*"]\n'
+        self.checkout(crate({"evalmesh.toml": listed, "src/lib.rs": test}))
+        self.passes("cargo test --no-run")
+        self.assertIn("does not list them: STRICT", self.passes("cargo test", STRICT="1").stderr)
+
+    def test_the_settings_of_init_do_not_withhold_cflags(self):
+        self.checkout({"a.c": "int main() {}\n", "meson.build": "project('a', 'c')\n"})
+        self.prepare('rm evalmesh.toml && "$EVALMESH" init')
+        self.assertIn("CFLAGS=-O3", self.passes("env", CFLAGS="-O3").stdout)

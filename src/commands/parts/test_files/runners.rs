@@ -185,6 +185,7 @@ mod tests {
 
     fn launch(line: &str, variable: (&str, &str), cwd: &Path) -> Option<Launch> {
         let program = Program {
+            pid: 0,
             path: "/usr/bin/node".into(),
             executable: "/usr/bin/node".into(),
             args: line.split(' ').map(OsString::from).collect(),

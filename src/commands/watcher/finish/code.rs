@@ -13,7 +13,7 @@ use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::texts::{is_in_venv, read_searched_text};
 use crate::commands::key::variables;
 use crate::commands::watcher::processes::Use;
-use crate::commands::watcher::{AccessedPath, Exposure, Watcher};
+use crate::commands::watcher::{Exposure, Watcher};
 
 /// Where systems keep libraries and the programs that compilers start.
 const SYSTEM_DIRS: [&str; 6] =
@@ -123,18 +123,33 @@ impl Watcher<'_> {
             let in_binary = list.contains(&0).then(|| variables::words(&list));
             names.extend(found.chain(in_binary.into_iter().flatten()).map(str::to_owned));
         }
-        names.extend(self.variables_read_by_code());
+        let read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
+        names.extend(self.variables_read_by_code(read.map(|(path, _)| path)));
         names.retain(|name| !project.passes(name.as_ref()));
         names
     }
 
+    /// The same for the sources of the jobs that were skipped, which are among `read`.
+    pub(super) fn variables_of_sources(&self, read: &[PathBuf]) -> Vec<String> {
+        let project = &self.question.project;
+        if project.variables.is_none() {
+            return Vec::new();
+        }
+        let is_unread = |path: &&PathBuf| {
+            self.accessed.get(*path).is_none_or(|it| it.exposure < Exposure::Content)
+        };
+        let names = self.variables_read_by_code(read.iter().filter(is_unread));
+        names.into_iter().filter(|name| !project.passes(name.as_ref())).collect()
+    }
+
     /// The variables that the arguments and the texts that were read seem to ask for. A compiler
     /// leaves its sources to the command around it.
-    fn variables_read_by_code(&self) -> BTreeSet<String> {
+    fn variables_read_by_code<'p>(
+        &self,
+        read: impl Iterator<Item = &'p PathBuf>,
+    ) -> BTreeSet<String> {
         let workspace = &self.question.dirs.workspace;
-        let counts =
-            |it: &AccessedPath| it.exposure == Exposure::Content && !self.question.is_implicit();
-        let read = self.accessed.iter().filter(|(_, it)| counts(it)).map(|(path, _)| path.clone());
+        let read = read.filter(|_| !self.question.is_implicit()).cloned();
         let (mut own, outside): (Vec<_>, Vec<_>) = read.partition(|it| it.starts_with(workspace));
         own.retain(|path| !self.rules.is_installed(path));
         own.extend(self.neighbors(&outside));
@@ -142,7 +157,7 @@ impl Watcher<'_> {
         let mut names = BTreeSet::new();
         for text in texts.chain([self.question.line().into_bytes()]) {
             let text = variables::with_calls_joined(&String::from_utf8_lossy(&text));
-            names.extend(text.lines().flat_map(variables::read_in).map(str::to_owned));
+            names.extend(text.lines().flat_map(variables::perhaps_read_in).map(str::to_owned));
         }
         names.retain(|name| !self.question.project.profiles().is_ambient(name));
         names

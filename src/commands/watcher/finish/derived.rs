@@ -104,7 +104,8 @@ impl Watcher<'_> {
         let used = self.derived.iter().filter(|(path, it)| self.is_used(path, it));
         let results = self.go.used.iter().filter_map(|it| it.recipe.map(Origin::Built));
         let suppliers = self.origins.suppliers(used.filter_map(|(_, it)| it.origin).chain(results));
-        suppliers.into_iter().map(Supplier::into_part).collect()
+        let oldest = self.go.used.iter().map(|it| it.made_at).min().map(UsedPart::of_time);
+        suppliers.into_iter().map(Supplier::into_part).chain(oldest).collect()
     }
 
     /// Whether a file is the project's, and not an installed package's.

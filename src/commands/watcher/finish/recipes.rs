@@ -255,8 +255,15 @@ impl Watcher<'_> {
             Use::Path(path) if self.is_own_change(path) => {
                 let (job, writers) = (job?, self.writers.get(&**path));
                 let is_own = writers.is_some_and(|it| it.iter().any(|unit| job.contains(unit)));
-                let counts = !is_own && path.is_file() && !self.rules.is_disposable(path);
-                counts.then(|| Input::at(Kind::State, path, dirs).now(dirs))
+                let is_provided = || job.first().is_some_and(|it| self.is_provided(path, *it));
+                let kind = if path.is_file() {
+                    (!is_own && !self.rules.is_disposable(path)).then_some(Kind::State)
+                } else if path.is_symlink() {
+                    is_provided().then_some(Kind::State)
+                } else {
+                    (!exists(path) && is_provided()).then_some(Kind::Existence)
+                };
+                Some(Input::at(kind?, path, dirs).now(dirs))
             }
             Use::Path(path) => {
                 // Lists of dependencies, which `make` includes, change with each build of one file.
@@ -265,6 +272,13 @@ impl Watcher<'_> {
                 self.input_for(path, self.accessed.get(&**path).filter(|_| !is_list)?)
             }
         }
+    }
+
+    /// Whether a path of the project is as the rest of the command had left it for a job.
+    pub(super) fn is_provided(&self, path: &Path, job: UnitId) -> bool {
+        self.rules.is_restored(path)
+            && !self.processes.is_ever_changed_within(path, job)
+            && !self.processes.is_changed_since(path, job)
     }
 
     /// Whether a job has run code of the project. What a build tool writes itself is no job's.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::listings::Listings;
 use super::searches::Implied;
 use crate::commands::config::profile::{Profile, Results};
-use crate::commands::key::input::{Input, Inputs};
+use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::watcher::Watcher;
 use crate::commands::watcher::processes::{UnitId, Use};
@@ -107,7 +107,7 @@ impl Watcher<'_> {
         listings: &Listings,
         implied: &Implied,
     ) -> Option<Vec<(Input, Digest)>> {
-        let mut all: Option<Vec<_>> = None;
+        let (mut all, mut has_run) = (Vec::new(), false);
         for (id, unit) in self.processes.units.iter().enumerate() {
             let Some(program) = unit.go_test.as_ref().filter(|it| go::is_test_of(it, package))
             else {
@@ -119,10 +119,20 @@ impl Watcher<'_> {
             }
             let uses = job.iter().flat_map(|it| &self.processes.units[*it].uses);
             let uses = uses.filter(|used| !is_scaffolding(used, program));
-            let sources = uses.filter_map(|used| self.source(used, Some(&job), listings));
-            all.get_or_insert_default().extend(sources.chain(self.implied_by(id, implied)));
+            all.extend(uses.filter_map(|used| {
+                self.source(used, Some(&job), listings).or_else(|| self.provided_dir(used, id))
+            }));
+            all.extend(self.implied_by(id, implied));
+            has_run |= !unit.is_go_link;
         }
-        all
+        has_run.then_some(all)
+    }
+
+    /// The source for a directory that the rest of the command has made for a test.
+    fn provided_dir(&self, used: &Use, test: UnitId) -> Option<(Input, Digest)> {
+        let (Use::Path(path), dirs) = (used, &self.question.dirs) else { return None };
+        let counts = path.is_dir() && self.is_provided(path, test);
+        counts.then(|| Input::at(Kind::Type, path, dirs).now(dirs))
     }
 
     /// Whether the uses of a test are all that it depends on, and its output is all that it gives.

@@ -27,11 +27,15 @@ pub(in crate::commands::watcher) struct GoResults {
     pub(in crate::commands::watcher) written: BTreeMap<PathBuf, Arc<Environment>>,
     /// The results of earlier runs that it has read.
     pub(in crate::commands::watcher) used: Vec<UsedResult>,
+    /// See [`Watcher::expire_results`].
+    expired_until: u64,
 }
 
 pub(in crate::commands::watcher) struct UsedResult {
     pub(in crate::commands::watcher) entry: PathBuf,
     pub(in crate::commands::watcher) package: String,
+    /// When its test ran, in microseconds since 1970.
+    pub(in crate::commands::watcher) made_at: u64,
     /// `None` if its origin is unknown, or a source has changed.
     pub(in crate::commands::watcher) recipe: Option<u32>,
     /// The unit of go's process, and its variables.
@@ -49,6 +53,12 @@ struct Entry<'t> {
 }
 
 impl Watcher<'_> {
+    /// Makes go run the tests again whose results it has from up to this time, in microseconds.
+    /// Otherwise they would renew an answer that has expired or was forgotten.
+    pub(in crate::commands) fn expire_results(&mut self, until: u64) {
+        self.go.expired_until = until;
+    }
+
     pub(super) fn note_go_entry(&mut self, path: &Path) {
         if let Some(env) = self.processes.traits().go_env.as_ref().filter(|_| is_entry(path)) {
             self.go.written.insert(path.to_owned(), Arc::clone(env));
@@ -58,13 +68,14 @@ impl Watcher<'_> {
     pub(super) fn use_go_result(&mut self, path: &Path) {
         let traits = self.processes.traits();
         let Some(env) = traits.go_env.as_ref().filter(|_| is_entry(path)) else { return };
-        let Some(package) = tested_package(path) else { return };
+        let Some((package, made_at)) = result_in(path) else { return };
         if self.go.written.contains_key(path) {
             // The command has the inputs of that test already, but the current job lacks them.
             return self.processes.taint();
         }
-        // The caller asks for a run of the tests, which go would not give.
-        let must_run = self.question.is_fresh || self.question.compares_files;
+        let must_run = self.question.is_fresh
+            || self.question.compares_files
+            || made_at <= self.go.expired_until;
         if must_run && fs::remove_file(path).is_ok() {
             return;
         }
@@ -83,13 +94,18 @@ impl Watcher<'_> {
             self.processes.taint();
         }
         let (entry, env) = (path.to_owned(), Arc::clone(env));
-        self.go.used.push(UsedResult { entry, package, recipe, unit, env });
+        self.go.used.push(UsedResult { entry, package, made_at, recipe, unit, env });
     }
 }
 
 /// The package whose result an entry has. `None` for any other entry, and for a result that
 /// `go clean -testcache` has put out of use.
 pub(in crate::commands::watcher) fn tested_package(path: &Path) -> Option<String> {
+    result_in(path).map(|(package, _)| package)
+}
+
+/// The same, with [`UsedResult::made_at`].
+fn result_in(path: &Path) -> Option<(String, u64)> {
     let (text, cache) = (fs::read_to_string(path).ok()?, path.parent()?.parent()?);
     let entry = Entry::parse(&text).filter(|it| it.len > 0)?;
     let data = cache.join(entry.data.get(..2)?).join(format!("{}-d", entry.data));
@@ -99,7 +115,22 @@ pub(in crate::commands::watcher) fn tested_package(path: &Path) -> Option<String
     let package = package_in_last_line(&tail)?;
 
     let expiry = fs::read_to_string(cache.join("testexpire.txt")).unwrap_or_default();
-    (entry.time >= expiry.trim().parse().unwrap_or(0)).then_some(package)
+    (entry.time >= expiry.trim().parse().unwrap_or(0)).then_some((package, entry.time / 1000))
+}
+
+/// The test program that a child of go runs or links, and whether it links it. With `-exec` or
+/// `-toolexec`, the command line starts with another program.
+pub(in crate::commands::watcher) fn test_program(line: &[String]) -> Option<(&Path, bool)> {
+    line.windows(3)
+        .find_map(|words| {
+            let is_link =
+                words[0].ends_with("/link") && words[1] == "-o" && words[2].ends_with(".test");
+            is_link.then(|| (Path::new(&words[2]), true))
+        })
+        .or_else(|| {
+            let run = line.windows(2).find(|words| words[1].starts_with("-test.testlogfile="))?;
+            Some((Path::new(&run[0]), false))
+        })
 }
 
 /// Whether go may have given this name to the test program of a package.

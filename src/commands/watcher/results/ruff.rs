@@ -52,7 +52,9 @@ impl Watcher<'_> {
         {
             return;
         }
-        let Some(recipe) = self.current_recipe(path, Results::Ruff) else {
+        // The origin of a job's files has only what that job has examined itself.
+        let is_in_job = self.processes.ancestors(self.processes.unit()).count() > 1;
+        let Some(recipe) = self.current_recipe(path, Results::Ruff).filter(|_| !is_in_job) else {
             debug!(path = %path.display(), "removing results of ruff that may be outdated");
             if fs::remove_file(path).is_err() && path.exists() {
                 self.ruff.doubted = Some(path.to_owned());
