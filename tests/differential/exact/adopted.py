@@ -67,7 +67,7 @@ class Adopted(Case):
             self.passes("./job")
         self.prepare("echo 2 > in && touch -d '1 hour ago' in")
         self.passes("make -s test")
-        self.assertNotEqual(self.shell('"$EVALMESH" ran make -s test').status, 0)
+        self.assertFalse(self.is_green("make -s test"))
 
     @needs("ctest")
     def test_a_nested_ctest_has_a_log_of_its_last_run(self):

@@ -51,14 +51,14 @@ class Caches(Case):
         test = """import pathlib, unittest
 class One(unittest.TestCase):
     def test(self):
-        kept = pathlib.Path("__pycache__/one.nbi")
-        self.assertEqual((kept if kept.exists() else pathlib.Path("value")).read_text(), "old")
+        self.assertEqual(pathlib.Path("__pycache__/one.nbi").read_text(), "old")
 """
-        files, command = {"test_one.py": test, "value": "new"}, f"{sys.executable} -m unittest"
-        self.checkout(files)
+        command = f"{sys.executable} -m unittest"
+        self.checkout({"test_one.py": test})
         self.write({"__pycache__/one.nbi": "old"})
         self.passes(command)
-        self.checkout(files, "second")
+        self.assertFalse(self.is_green(command))
+        self.prepare("rm __pycache__/one.nbi")
         self.assert_fails_as_bare(command)
 
     def test_a_source_is_named_like_a_document(self):

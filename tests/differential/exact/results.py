@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 
-from .support import EVALMESH, ROOT, Case, needs, sh
+from .support import ROOT, Case, needs, sh
 
 GO_TEST = "go test ./..."
 LINT_TOOLS = ROOT / "target/lint/venv/bin"
@@ -65,7 +65,7 @@ class GoResults(Case):
         self.passes(GO_TEST)
         self.edit_other_package()
         self.assertIn("(cached)", self.passes(GO_TEST).stdout)
-        self.prepare(f'"$EVALMESH" ran {GO_TEST}', RUN=f"{EVALMESH} run")
+        self.assertTrue(self.is_green(GO_TEST))
 
         self.module("grep -q good ../data", "second")
         self.edit_other_package()
@@ -79,7 +79,7 @@ class GoResults(Case):
         self.passes(GO_TEST)
         self.write({"data": "bad\n"})
         self.assert_in_doubt()
-        self.assertIn("not green", self.shell(f'"$EVALMESH" ran {GO_TEST}').stdout)
+        self.assertFalse(self.is_green(GO_TEST))
 
     @needs("go")
     def test_fresh_and_verify_run_the_tests(self):
@@ -213,12 +213,13 @@ class RuffResults(Case):
 
     @needs("make")
     def test_a_job_that_has_used_a_warm_cache_depends_on_the_modules(self):
-        self.write({".gitignore": "linted\n", "Makefile": "linted: main.py\n\truff check; >$@\n"})
-        self.passes("ruff check")
+        rule = "linted: main.py\n\truff check main.py && cp main.py $@\n"
+        self.write({".gitignore": "linted\n", "Makefile": rule})
+        self.passes("ruff check main.py")
         self.passes("make")
         self.write({"helper.py": ""})
         self.passes("make")
-        self.assertIn("not green", self.shell('"$EVALMESH" ran make').stdout)
+        self.assertFalse(self.is_green("make"))
 
     def test_a_current_cache_is_kept(self):
         self.passes("ruff check")

@@ -25,8 +25,7 @@ class Runners(Case):
         self.checkout({"slow": sh("sleep 3"), "CTestTestfile.cmake": "add_test(slow ./slow)\n"})
         self.passes("ctest")
         self.assert_fails_as_bare("ctest --timeout 0.5")
-        report = self.shell('"$EVALMESH" ran ctest --timeout 0.5')
-        self.assertEqual(report.status, 1, report)
+        self.assertFalse(self.is_green("ctest --timeout 0.5"))
 
     @needs("cargo", "cargo-nextest")
     def test_the_time_limit_of_nextest_is_lowered(self):

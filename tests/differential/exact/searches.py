@@ -75,6 +75,7 @@ class Searches(Case):
         files = crate({"src/lib.rs": 'pub const A: &str = env!("FROM_HOME");\n',
                        "job": sh(f"CARGO_HOME={self.base}/cargo cargo check -q")})
         self.checkout(files, "home/app")
+        self.prepare("./job && rm -r target")
         self.passes("./job")
         self.checkout(files, "out/app")
         self.assert_fails_as_bare("./job")

@@ -185,6 +185,11 @@ class Case(unittest.TestCase):
         self.assertEqual(done.status, 0, done)
         return done
 
+    def is_green(self, command, under=""):
+        """Asks `evalmesh ran`, with the variables that `observed` gives a command."""
+        line = f'exec {under} "$EVALMESH" ran {command}'
+        return self.shell(line, RUN=f"{EVALMESH} run").status == 0
+
     def assert_fails_as_bare(self, command, **options):
         ours = self.observed(command, **options)
         bare = self.bare(command, **options)

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import tempfile
 
-from .support import EVALMESH, Case, crate, needs, sh, write
+from .support import Case, crate, needs, sh, write
 
 UNITTEST = f"{sys.executable} -m unittest"
 
@@ -18,10 +18,6 @@ class One(unittest.TestCase):
 
 
 class Unseen(Case):
-    def is_green(self, command, under=""):
-        line = f'exec {under} "$EVALMESH" ran {command}'
-        return self.shell(line, RUN=f"{EVALMESH} run").status == 0
-
     def check_edit_behind_bytecode(self, settings, **variables):
         self.checkout(unit_test(1) | settings)
         # Bytecode that is no newer than its source is in doubt, which would hide the fault.

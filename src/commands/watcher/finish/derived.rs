@@ -21,6 +21,7 @@ use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::git;
 use crate::commands::workspace::origins::Origin;
 use crate::commands::workspace::settings::Settings;
+use crate::id::Digest;
 use crate::memo::refuted::{Supplier, UsedPart};
 
 impl Watcher<'_> {
@@ -68,7 +69,7 @@ impl Watcher<'_> {
                         || derived.is_in_cache && own_work.was_other(source, tool)
                 });
                 if was_other || source.fingerprint(dirs) != *then {
-                    return outdated(source.to_root(*then).name.replace('\0', " without "));
+                    return outdated(described(source, *then));
                 }
                 // The command builds it where it is missing, and has checked its origin too.
                 if source.is_path() && self.built_caches.is_intermediate(&path) {
@@ -269,4 +270,14 @@ fn is_object_code(path: &Path) -> bool {
     let mut magic = [0; 4];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut magic));
     read.is_ok() && matches!(&magic, b"\x7fELF" | b"!<ar")
+}
+
+/// A source as a message names it.
+fn described(source: &Input, fingerprint: Digest) -> String {
+    let name = source.to_root(fingerprint).name;
+    match (source.kind, name.split('\0').next().unwrap_or_default()) {
+        (Kind::Listing, "") => "the project's list of files".to_owned(),
+        (Kind::Listing, dir) => format!("the list of files in {dir}"),
+        (_, subject) => subject.to_owned(),
+    }
 }
