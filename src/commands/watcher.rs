@@ -442,3 +442,8 @@ fn fingerprint(kind: Kind, path: &Path) -> Digest {
 fn exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
+
+/// Like [`Path::is_dir`], but false for a symlink.
+fn is_real_dir(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|it| it.is_dir())
+}

@@ -29,7 +29,7 @@ mod streams;
 
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::atomic::AtomicBool;
@@ -406,6 +406,12 @@ pub(crate) fn check_stand_ins() -> Result<(), NoStandIn> {
 /// Whether the resource limits of this process let it be a stand-in.
 pub(crate) fn has_room_for_stand_in() -> bool {
     system::has_room_for_stand_in(std::process::id())
+}
+
+/// Whether writes to stdout and stderr will work. What a program does otherwise is up to it.
+pub(crate) fn can_pass_output_on() -> bool {
+    let (stdout, stderr) = (io::stdout(), io::stderr());
+    [stdout.as_fd(), stderr.as_fd()].into_iter().all(|it| system::can_capture(it).unwrap_or(false))
 }
 
 /// Whether this process is the leader of its process group.

@@ -120,6 +120,12 @@ pub(super) fn has_room_for_stand_in(_: u32) -> bool {
     false
 }
 
+/// Always `false`, for the same reason.
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
+pub(super) fn can_capture(_: std::os::fd::BorrowedFd<'_>) -> io::Result<bool> {
+    Ok(false)
+}
+
 /// Always `false`: reads of standard input are not reported on these systems anyway.
 pub(super) fn is_empty_input(_: std::os::fd::BorrowedFd<'_>) -> bool {
     false

@@ -4,7 +4,8 @@ are in the directory `exact`, in one module for each kind of situation.
 
     tests/differential/exact.py [unittest's arguments]    tests $EVALMESH, or the debug build
 
-Needs root, x86-64, make, cc, c++, clang, ctest, cargo, cargo-nextest, go, gzip and util-linux.
+Needs root, x86-64, make, cc, c++, clang, ctest, cargo, cargo-nextest, meson, go, gzip, socat
+and util-linux.
 """
 
 import unittest

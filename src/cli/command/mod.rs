@@ -16,6 +16,7 @@ pub(super) mod stand_in;
 mod store;
 mod text;
 mod unobserved;
+mod withheld;
 
 use std::ffi::OsString;
 use std::fs;
@@ -28,6 +29,7 @@ use self::store::Store;
 use self::text::{one_line, summary};
 pub(super) use self::unobserved::exec;
 use self::unobserved::{Unobserved, run_unobserved};
+use self::withheld::note_withheld;
 use super::answers::forget::{is_member_away, note_reach};
 use super::map_job::{JobArgs, Skipped};
 use super::names::{Names, warn_of_unknown_labels};
@@ -354,6 +356,7 @@ async fn conclude(
         matches!(outcome.provenance, Provenance::Ran(Err(Unrecordable::Obstacle(_))));
     let is_told = is_verbose || is_unobserved && is_news(data_dir, OBSTACLE_MARKER);
     let verbosity = if is_told { verbosity.max(Verbosity::Terminal) } else { verbosity };
+    withheld::note_after(outcome, question, data_dir);
     report(outcome, question, record.as_ref().zip(names.as_ref()), verbosity)
 }
 
@@ -366,14 +369,6 @@ fn report(
     verbosity: Verbosity,
 ) -> Result<u8, Failure> {
     let is_verbose = verbosity > Verbosity::Quiet;
-    if outcome.status != 0 && outcome.signal.is_none() {
-        let mut names = question.unlisted_variables();
-        let for_tools = question.unlisted_among(&outcome.tool_variables);
-        names.sort_by_key(|name| !for_tools.contains(name));
-        note_withheld(&names);
-    } else {
-        note_withheld(&question.unlisted_among(&outcome.tool_variables));
-    }
     if let Some(doubt @ Doubt::OtherCheckout(_)) = &outcome.doubt {
         note!("evalmesh: warning: {}", one_line(&doubt.to_string()));
     }
@@ -444,12 +439,6 @@ fn note_wait(wait: Wait<'_>, question: &Question, is_verbose: bool) {
     }
 }
 
-fn note_withheld(names: &[String]) {
-    if !names.is_empty() {
-        note!("evalmesh: {}", one_line(&text::withheld(names)));
-    }
-}
-
 /// Runs a build for a shim: observed, but only its parts are looked up and recorded. Returns `None`
 /// if it has not run, because it cannot be observed.
 pub(super) fn observe_build(
@@ -494,6 +483,7 @@ fn try_to_observe_build(
         let running = Box::pin(commands::observe_build(&data_dir, &question, parts));
         logging::apart_from_output(running).await
     })?;
+    withheld::note_after(&outcome, &question, &data_dir);
     Ok((outcome, question))
 }
 

@@ -419,7 +419,11 @@ impl Profile {
         variable: &dyn Fn(&str) -> Option<&'b OsString>,
     ) -> Option<String> {
         let mut values = self.option_variables.iter().filter_map(|name| variable(name));
-        self.always_runs_among(args).or_else(|| {
+        let overridden = |arg: &String| {
+            let key = Some(&self.option_key).filter(|key| !key.is_empty())?;
+            self.always_runs_in(arg.split_once(key)?.1.strip_prefix('=')?)
+        };
+        self.always_runs_among(args).or_else(|| args.iter().find_map(overridden)).or_else(|| {
             values.find_map(|value| {
                 // The first bundle in `MAKEFLAGS` has no dash.
                 let value = value.to_string_lossy();

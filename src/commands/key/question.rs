@@ -378,6 +378,14 @@ impl Question {
         names
     }
 
+    /// Those of them that are not ambient, and the hash of the list that lacks them.
+    pub(crate) fn unlisted_and_not_ambient(&self) -> Option<(Digest, Vec<String>)> {
+        let list = Digest::of(self.project.variables.as_ref()?.join("\0").as_bytes());
+        let mut names = self.unlisted_variables();
+        names.retain(|name| !self.project.profiles().is_ambient(name));
+        Some((list, names))
+    }
+
     /// Those of them that match one of these patterns.
     pub(crate) fn unlisted_among(&self, patterns: &[String]) -> Vec<String> {
         let mut names = self.unlisted_variables();

@@ -29,7 +29,7 @@ pub(crate) const UNLISTED_VARIABLES: &str = "(those that its profile does not li
 pub(crate) const JOBSERVER: &str = "(the jobserver)";
 pub(crate) const LAYOUT: &str = "(the terminal)";
 /// The variables that any shell changes.
-pub(super) const SHELL_VARIABLES: [&str; 3] = ["_", "OLDPWD", "SHLVL"];
+pub(crate) const SHELL_VARIABLES: [&str; 3] = ["_", "OLDPWD", "SHLVL"];
 
 /// The variables of a key, each with the hash of its value. Other settings of the process, such as
 /// the umask, are among them under a name in parentheses.

@@ -22,7 +22,7 @@ pub(crate) fn stand_in(
     terms: Terms,
 ) -> Option<io::Result<ExitStatus>> {
     observe::become_stand_in();
-    if !observe::has_room_for_stand_in() {
+    if !observe::has_room_for_stand_in() || !observe::can_pass_output_on() {
         return None;
     }
     let argv = line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect::<Option<_>>()?;

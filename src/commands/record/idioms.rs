@@ -1,5 +1,7 @@
 //! Recognizes common constructs in the text of makefiles and scripts.
 
+use std::collections::BTreeSet;
+
 use memchr::memmem;
 
 use crate::commands::key::variables;
@@ -49,18 +51,43 @@ pub(super) fn asks_for_folder_name(code: &[u8]) -> bool {
         "shell", "os", "process", "patsubst", "dir", "abspath", "realpath", "lastword", "git",
         "rev", "parse", "show",
     ];
-    let takes_directory = |at: usize| {
-        let statement = code[at..].split(|byte| b";\n".contains(byte)).next().unwrap_or_default();
-        let mut arguments = variables::words(statement).skip(1);
-        arguments
-            .find(|word| !ON_THE_WAY.contains(word))
-            .is_some_and(|it| DIRECTORIES.contains(&it))
+    let is_directory = |name: &str| {
+        DIRECTORIES.contains(&name) || is_assigned(name, code, |it| DIRECTORIES.contains(&it))
+    };
+    let statements = |start: &'static str| {
+        let rests = memmem::find_iter(code, start).map(|at| &code[at..]);
+        rests.filter_map(|rest| rest.split(|byte| b";\n".contains(byte)).next())
+    };
+    let calls = ["notdir", "basename"].into_iter().flat_map(statements);
+    let arguments: BTreeSet<_> = calls
+        .filter_map(|call| variables::words(call).skip(1).find(|word| !ON_THE_WAY.contains(word)))
+        .collect();
+    let takes_in_cmake = |statement: &[u8]| {
+        let words: Vec<_> = variables::words(statement).collect();
+        words.windows(2).any(|pair| {
+            ["_SOURCE_DIR", "_LIST_DIR"].iter().any(|end| pair[0].ends_with(end))
+                && ["NAME", "NAME_WE", "FILENAME", "STEM"].contains(&pair[1])
+        })
     };
     IDIOMS.iter().any(|idiom| memmem::find(code, idiom.as_bytes()).is_some())
-        || ["notdir", "basename"]
-            .iter()
-            .flat_map(|it| memmem::find_iter(code, it))
-            .any(takes_directory)
+        || arguments.into_iter().any(is_directory)
+        || ["get_filename_component", "cmake_path"]
+            .into_iter()
+            .flat_map(statements)
+            .any(takes_in_cmake)
+}
+
+/// Whether code has a statement `name = ..` with such a word in its value.
+fn is_assigned(name: &str, code: &[u8], is_wanted: impl Fn(&str) -> bool) -> bool {
+    let is_in_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+    let starts =
+        memmem::find_iter(code, name).filter(|at| !code[..*at].last().is_some_and(is_in_word));
+    let mut values = starts.filter_map(|at| {
+        let rest = &code[at + name.len()..];
+        let operator = rest.iter().position(|byte| !b" \t:?".contains(byte))?;
+        rest[operator..].strip_prefix(b"=")?.split(|byte| *byte == b'\n').next()
+    });
+    values.any(|value| variables::words(value).any(&is_wanted))
 }
 
 /// Whether code reads the `PATH` for more than to extend it.
@@ -93,11 +120,22 @@ mod tests {
             "path.basename(process.cwd())",
             "path.basename(__dirname)",
             "Path.cwd().name",
+            "ROOT := $(CURDIR)\nNAME := $(notdir $(ROOT))",
+            "here=$(cd ..; pwd)\nbasename \"$here\"",
+            "get_filename_component(NAME ${CMAKE_CURRENT_LIST_DIR} NAME)",
+            "cmake_path(GET PROJECT_SOURCE_DIR FILENAME name)",
         ] {
             assert!(asks_for_folder_name(code.as_bytes()), "{code}");
         }
-        let others = ["$(notdir $(SOURCES)) $(CURDIR)", "basename $0; pwd", "basename"];
-        assert_eq!(others.map(|code| asks_for_folder_name(code.as_bytes())), [false; 3]);
+        for code in [
+            "$(notdir $(SOURCES)) $(CURDIR)",
+            "basename $0; pwd",
+            "basename",
+            "MY_FILE = $(CURDIR)\nFILE = a.c\n$(notdir $(FILE))",
+            "get_filename_component(UP ${CMAKE_CURRENT_LIST_DIR} DIRECTORY)",
+        ] {
+            assert!(!asks_for_folder_name(code.as_bytes()), "{code}");
+        }
     }
 
     #[test]

@@ -166,7 +166,10 @@ fn is_message(question: &Question, printed: &Printed) -> bool {
             question.is_check || profiles.iter().any(|(it, _)| it.build.is_some())
         }
     };
-    is_of_tool && printed.streams.iter().all(|stream| memchr::memchr(0, stream).is_none())
+    // cargo's id `file:///code/app#1.0` has the name of the package only if the folder has another.
+    let id = [b"file://", question.dirs.workspace.as_os_str().as_encoded_bytes(), b"#"].concat();
+    let is_plain = |text: &[u8]| !text.contains(&0) && memchr::memmem::find(text, &id).is_none();
+    is_of_tool && printed.streams.iter().all(|stream| is_plain(stream))
 }
 
 /// The inputs for the paths in written files. Binary files need not set a path apart from what

@@ -29,7 +29,7 @@ impl Watcher<'_> {
     /// `named` is its path with symlinks.
     pub(super) fn track_bytecode(&mut self, named: &Path, path: &Path) {
         let is_pyc = path.extension().is_some_and(|it| it == "pyc");
-        let cache = named.parent().filter(|dir| dir.ends_with("__pycache__"));
+        let cache = named.ancestors().skip(1).find(|dir| dir.ends_with("__pycache__"));
         if !is_pyc && cache.is_none() || self.is_changed(path) {
             return;
         }
@@ -104,7 +104,9 @@ fn examine(path: &Path, source: &Path) -> Option<Bytecode> {
     };
     // Unlike the modification time, the ctime cannot be set back.
     let written = file.metadata().ok().map(|it| (it.mtime(), it.mtime_nsec()))?;
-    let is_newer = written > (of_source.ctime(), of_source.ctime_nsec());
+    // A symlink may have led to another source.
+    let of_link = fs::symlink_metadata(source).ok()?;
+    let is_newer = [of_source, of_link].iter().all(|it| written > (it.ctime(), it.ctime_nsec()));
     is_trusted.then_some(if is_newer { Bytecode::Current } else { Bytecode::InDoubt })
 }
 

@@ -157,7 +157,9 @@ impl EventSink for Watcher<'_> {
         );
         // CMake searches `/proc` whenever a program is missing.
         let is_build = self.processes.has_build_tool() || !self.compared.is_empty();
-        if hides_files || reason.is_due_to_observation() || !is_build {
+        // The warning about withheld variables goes by the files that are read.
+        let may_withhold = self.question.project.variables.is_some();
+        if hides_files || reason.is_due_to_observation() || !is_build && !may_withhold {
             self.mark_unrecordable(reason);
         }
     }

@@ -177,7 +177,7 @@ impl Watcher<'_> {
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
         let mut read: BTreeSet<_> = was_read.map(|(path, _)| path.clone()).collect();
         let doubt = self.add_sources(&mut inputs, &mut read);
-        let doubt = self.doubt_about_results(&read).or(self.doubt_about_place(&read)).or(doubt);
+        let doubt = self.doubt_about_results().or(self.doubt_about_place(&read)).or(doubt);
         if self.is_captured(&read) {
             inputs.extend([Input::new(Kind::Machine, CAPTURE).now(dirs)]);
         }
@@ -367,11 +367,7 @@ impl Watcher<'_> {
         let is_named = |path: &PathBuf| {
             let text = path.to_string_lossy();
             self.question.argv.iter().any(|arg| arg.contains(&*text))
-                || places.contains(path) && path.is_file()
-                || self.rules.kind(path) == PathKind::Temporary
-                    && !self.rules.is_download(path)
-                    && !self.rules.is_disposable(path)
-                    && places.iter().any(|place| path.starts_with(place))
+                || self.is_asked_for(path, &places)
         };
         let is_doubted = |path: &PathBuf| {
             has_doubt

@@ -48,6 +48,8 @@ pub(super) struct Traits<'a> {
     is_captured: bool,
     /// Whether it is a check, or was started by one.
     pub(super) is_in_check: bool,
+    /// Whether it forbids a replay, or was started by a program that does.
+    pub(super) always_runs: bool,
     pub(super) compiles: bool,
     /// The rule of the compiler that it is, or was started by.
     pub(super) compiler: Option<&'a PartRule>,
@@ -373,8 +375,9 @@ impl<'a> Processes<'a> {
         let line: Vec<_> = program.args.iter().map(text).collect();
         let args = line.get(1..).unwrap_or_default();
         let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
-        let executable = program.executable.clone();
-        let mut traits = Traits { executable, compiler: parent.compiler, ..Traits::default() };
+        let (executable, always_runs) = (program.executable.clone(), parent.always_runs);
+        let mut traits =
+            Traits { executable, always_runs, compiler: parent.compiler, ..Traits::default() };
         self.classify_job(unit, program);
         if parent.go_env.is_some() {
             unit = self.add_go_test(unit, &line).unwrap_or(unit);
@@ -400,6 +403,7 @@ impl<'a> Processes<'a> {
                 let alias = aliases::hiding_rules_in_variables(profile, &program.env, own_args)?;
                 Some(format!("the alias {alias}"))
             });
+            traits.always_runs |= found.is_some();
             self.always_runs = self.always_runs.take().or(found);
             // Outside of a build, a generator's script leaves a file alone if it has the content.
             let is_script = profile.compares_times

@@ -45,13 +45,13 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// The recipe of a result, if that is known and its sources are unchanged.
-    fn current_recipe(&self, path: &Path, tool: Results) -> Option<u32> {
+    fn recipe_of_result(&self, path: &Path, tool: Results) -> Option<u32> {
         let Some(Origin::Built(recipe)) = self.origins.of(path) else { return None };
         let made_by = &self.origins.recipes.recipes.get(recipe as usize)?.tool;
-        (made_by == tool.name() && self.is_current(recipe)).then_some(recipe)
+        (made_by == tool.name()).then_some(recipe)
     }
 
+    /// Whether the sources of a recipe are unchanged.
     fn is_current(&self, recipe: u32) -> bool {
         let dirs = &self.question.dirs;
         self.sources_of_result(recipe).all(|(source, then)| source.fingerprint(dirs) == *then)

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::key::identity::Identity;
-use crate::commands::key::{search_path, variables};
+use crate::commands::key::{confinement, search_path, variables};
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 
@@ -16,7 +16,7 @@ const CONFIG: &str = "--config=";
 /// So do the folders that the command has added to the `PATH`. The rest differs between shells.
 const ADDED_PATH: &str = "PATH within the command";
 /// And the other attributes of the process.
-const IDENTITY: &str = "the umask, the user or a limit";
+const IDENTITY: &str = "the umask, the user, a limit or the sandbox";
 
 /// The hashes of the variables of a build tool's process, with the assignments on its command line.
 /// They never leave the machine.
@@ -65,13 +65,19 @@ impl Environment {
     pub(crate) fn with_identity(mut self, identity: Identity) -> Self {
         let mut settings = variables::Variables::default();
         identity.add_to(&mut settings);
+        settings.add_setting("the sandbox", &confinement::of_process());
         self.0.insert(IDENTITY.to_owned(), settings.digest());
         self
     }
 
+    /// Whether a program that can read any variable would find the same in both.
+    pub(crate) fn is_same_for_tests(&self, other: &Self) -> bool {
+        self.differences(other).all(|name| variables::SHELL_VARIABLES.contains(&name))
+    }
+
     /// Whether one of the [`Self::differences`] is no variable, and so is never harmless.
     pub(crate) fn is_setting(name: &str) -> bool {
-        name == ADDED_PATH || name == IDENTITY || name.starts_with(CONFIG)
+        name == ADDED_PATH || name.starts_with(CONFIG)
     }
 
     /// The names of the variables that only one of the two has, or that have other values.

@@ -55,6 +55,7 @@ pub(super) use self::inherited::{is_empty_input, low_descriptors};
 pub(super) use self::mailbox::{ask, become_stand_in, resign};
 use self::observer::Observer;
 pub(super) use self::obstacles::obstacle;
+pub(super) use self::output::can_capture;
 use self::output::{Captured, Outputs, Streams};
 pub(super) use self::redirect::{check_stand_ins, has_room_for_stand_in};
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};

@@ -230,7 +230,7 @@ impl Stream {
 }
 
 /// Whether a stream can be written to, and is a file, pipe, socket, terminal or `/dev/null`.
-fn can_capture(real: BorrowedFd<'_>) -> io::Result<bool> {
+pub(in crate::observe) fn can_capture(real: BorrowedFd<'_>) -> io::Result<bool> {
     let stat = fstat(real)?;
     let is_known = match FileType::from_raw_mode(stat.st_mode) {
         FileType::RegularFile | FileType::Fifo | FileType::Socket => true,

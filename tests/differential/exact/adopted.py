@@ -97,3 +97,20 @@ class Adopted(Case):
             self.checkout({"job": sh("$RUN realpath .. | gzip -n > place.gz"), "title": ""}, name)
             self.passes("./job")
             self.assertEqual(self.prepare("zcat place.gz"), f"{self.here.parent}\n")
+
+    @needs("cc", "x86-64")
+    def test_a_compiler_cannot_write_its_warning(self):
+        self.checkout({"a.c": "#warning old\n", "job": sh('cc -c a.c 2> "$1"')})
+        self.passes("./job log")
+        self.assert_passes_as_bare("./job /dev/full")
+
+    @needs("make")
+    def test_a_script_links_another_directory_for_one_build(self):
+        self.checkout({
+            "a/conf": "good\n", "b/conf": "bad\n", ".gitignore": "out\n",
+            "Makefile": "test: out\n\tgrep -q good out\nout: title\n\tcat title cur/conf > out\n",
+            "job": sh("ln -sfn a cur", "make", "ln -sfn b cur"),
+        })
+        self.passes("./job")
+        self.passes("make")
+        self.assertFalse(self.is_green("make"))

@@ -51,15 +51,24 @@ class Caches(Case):
         test = """import pathlib, unittest
 class One(unittest.TestCase):
     def test(self):
-        self.assertEqual(pathlib.Path("__pycache__/one.nbi").read_text(), "old")
+        self.assertEqual(pathlib.Path("__pycache__/memo/one.nbi").read_text(), "old")
 """
         command = f"{sys.executable} -m unittest"
         self.checkout({"test_one.py": test})
-        self.write({"__pycache__/one.nbi": "old"})
+        self.write({"__pycache__/memo/one.nbi": "old"})
         self.passes(command)
         self.assertFalse(self.is_green(command))
-        self.prepare("rm __pycache__/one.nbi")
+        self.prepare("rm __pycache__/memo/one.nbi")
         self.assert_fails_as_bare(command)
+
+    def test_a_source_is_linked_to_another_of_the_same_size_and_time(self):
+        test = "import unittest, mode\nclass One(unittest.TestCase):\n"
+        self.checkout({"test_one.py": test + "    def test(self): assert mode.N == 1\n",
+                       "a": "N = 1\n", "b": "N = 2\n"})
+        command = f"{sys.executable} -m unittest"
+        self.prepare(f"touch -r a b; ln -s a mode.py; sleep 0.05; {command}; ln -sf b mode.py")
+        self.passes(command)
+        self.assertFalse(self.is_green(command))
 
     def test_a_source_is_named_like_a_document(self):
         write(self.base, {"bin/ruff": sh("test -s LICENSE_*")})

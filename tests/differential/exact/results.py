@@ -59,6 +59,10 @@ class GoResults(Case):
         self.assertIn("may be outdated; run `go clean -testcache`", done.stderr)
         self.assertFalse(self.passes(command, **options).is_replayed)
 
+    def assert_runs(self, command=GO_TEST, verdict="ok  ", **options):
+        done = self.observed(command, **options)
+        self.assertRegex(done.stdout, rf"{verdict}\texample.org/app/one\t\d", done)
+
     @needs("go")
     def test_a_skipped_test_brings_its_inputs(self):
         self.module("grep -q good ../data")
@@ -78,8 +82,7 @@ class GoResults(Case):
         self.module("grep -q good ../data")
         self.passes(GO_TEST)
         self.write({"data": "bad\n"})
-        self.assert_in_doubt()
-        self.assertFalse(self.is_green(GO_TEST))
+        self.assert_runs(verdict="FAIL")
 
     @needs("go")
     def test_fresh_and_verify_run_the_tests(self):
@@ -89,17 +92,41 @@ class GoResults(Case):
             done = self.shell(f'"$EVALMESH" run {option} {GO_TEST}')
             self.assertIn("ok  \texample.org/app/one", done.stdout)
             self.assertNotIn("(cached)", done.stdout)
+            self.assert_runs(f"sh -c '$RUN {option} {GO_TEST}'")
 
-    @needs("go")
+    @needs("go", "setpriv")
     def test_a_variable_or_the_umask_of_a_skipped_test_has_changed(self):
-        self.module('[ -z "$MODE$TERM_PROGRAM" ]')
+        self.module("true")
         self.write({"masked": sh("umask 077", 'exec "$@"')})
         self.passes(GO_TEST)
-        self.assert_in_doubt(MODE="other")
-        self.assert_in_doubt(f"env MODE=other {GO_TEST}")
-        self.assert_in_doubt(TERM_PROGRAM="ambient")
-        self.assert_in_doubt(under="./masked")
-        self.assert_in_doubt(f"./masked {GO_TEST}")
+        for number, (command, options) in enumerate([
+            (GO_TEST, {"MODE": "other"}),
+            (GO_TEST, {"TERM_PROGRAM": "ambient"}),
+            (f"env MODE=other {GO_TEST}", {}),
+            (GO_TEST, {"PATH": f"{self.env['PATH']}:{self.base}"}),
+            (GO_TEST, {"under": "./masked"}),
+            (GO_TEST, {"under": "setpriv --no-new-privs"}),
+            (f"./masked {GO_TEST}", {}),
+        ]):
+            self.passes(f"--fresh {GO_TEST}")
+            self.write(go_package("two", f"true {number}"))
+            self.assert_runs(command, **options)
+
+    @needs("go")
+    def test_the_command_has_changed_what_a_skipped_test_had_seen(self):
+        for number, change in enumerate(["mkdir dist", "touch gen/new", "ln -sfn one link"]):
+            self.module("[ -d ../dist ] || ls ../gen ../link/", f"case-{number}")
+            self.write({"job": sh(GO_TEST, change), "gen/old": ""})
+            self.prepare("ln -s two link")
+            self.passes("./job")
+            self.assert_in_doubt()
+
+    @needs("go")
+    def test_a_skipped_test_has_left_a_temporary_directory(self):
+        temporary = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp"))
+        self.module(f"mkdir {temporary}/state")
+        self.passes(GO_TEST)
+        self.assert_runs(verdict="FAIL")
 
     @needs("go")
     def test_a_test_has_run_unobserved_and_its_output_is_discarded(self):
@@ -139,9 +166,10 @@ class GoResults(Case):
         self.write({"job": sh('ln -sfn "$1" link', '[ -n "$2" ] || rm -f title', GO_TEST)})
         self.write({"other": "bad\n"})
         self.passes("./job data")
-        self.assert_in_doubt("./job other")
+        self.assert_runs("./job other", "FAIL")
+        self.passes("--fresh ./job data")
         self.write({"title": ""})
-        self.assert_in_doubt("./job data keep")
+        self.assert_runs("./job data keep", "FAIL")
 
     @needs("go", "cc")
     def test_a_skipped_test_was_linked_with_a_library(self):
@@ -162,7 +190,7 @@ func TestA(t *testing.T) { if Value() != 1 { t.Fail() } }
         self.prepare(library, N="1")
         self.passes(GO_TEST)
         self.prepare(library, N="2")
-        self.assert_in_doubt()
+        self.assert_runs(verdict="FAIL")
 
     @needs("go")
     def test_a_result_of_go_expires_with_the_answer(self):
@@ -221,6 +249,23 @@ class RuffResults(Case):
         self.passes("make")
         self.assertFalse(self.is_green("make"))
 
+    def test_the_cache_is_in_another_place(self):
+        for place in [f"{self.base}/shared", ".cache/ruff"]:
+            self.env["RUFF_CACHE_DIR"] = place
+            self.prepare("rm -f helper.py")
+            self.passes("ruff check")
+            self.write({"helper.py": ""})
+            self.assertIn("I001", self.observed("ruff check").stdout)
+
+    @needs("make")
+    def test_an_earlier_job_has_warmed_the_cache(self):
+        rule = "linted: main.py\n\truff check main.py && cp main.py $@\n"
+        self.write({".gitignore": "linted\n", "Makefile": f"{rule}fix:\n\truff check main.py\n"})
+        self.passes("make fix linted")
+        self.write({"helper.py": ""})
+        self.passes("make")
+        self.assertFalse(self.is_green("make"))
+
     def test_a_current_cache_is_kept(self):
         self.passes("ruff check")
         for version in range(2):
@@ -244,6 +289,11 @@ class PytestData(Case):
             self.write({f".pytest_cache/v/{key}": "true"})
             self.assert_fails_as_bare("pytest")
             self.prepare("rm -r .pytest_cache/v/app")
+
+    def test_an_override_asks_for_the_last_failures(self):
+        self.project("def test(): pass\n")
+        outcomes = [self.passes("pytest -o 'addopts=-q --lf'") for _ in range(3)]
+        self.assertFalse(outcomes[-1].is_replayed)
 
     def test_a_test_lists_a_directory_of_the_fixture(self):
         self.project("def test(cache):\n    assert not list(cache.mkdir('app').iterdir())\n")

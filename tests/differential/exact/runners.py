@@ -1,6 +1,7 @@
 """The result of a test depends on its runner's time limits, retries and fixtures."""
 
 import os
+import tempfile
 
 from .support import RUST_DELAY, SHELL_DELAY, Case, crate, needs, sh, wait_for
 
@@ -329,3 +330,30 @@ assert_eq!(std::fs::read_dir("target/plugins").unwrap().count(), 1) }\n"""}))
         self.passes("cargo nextest run -R latest")
         self.bare("cargo nextest run")
         self.assert_fails_as_bare("cargo nextest run -R latest")
+
+    @needs("meson", "ninja", "cc", "x86-64")
+    def test_a_test_of_meson_compiles(self):
+        test = "test('t', find_program('cc'), args: ['-c', files('a.c')], env: 'MALLOC_PERTURB_=0')"
+        self.checkout({"meson.build": f"project('a')\n{test}\n", "a.c": "int a;\n"})
+        self.prepare("meson setup build")
+        self.passes("meson test -C build")
+        self.assertEqual(self.passes("meson test -C build -t 2").cached_parts, 0)
+        outcomes = [self.passes("meson test -C build --repeat 2") for _ in range(3)]
+        self.assertFalse(outcomes[-1].is_replayed)
+
+    def check_report(self, report, command, **variables):
+        """`./check` is a check that writes `report`."""
+        settings = 'checks = ["./check"]\n'
+        self.checkout({"evalmesh.toml": settings, "check": sh(f"echo done > {report}")})
+        for _ in range(3):
+            self.passes(command, **variables)
+            self.prepare(f"rm {report}")
+
+    def test_a_report_is_in_a_named_directory_of_the_home_cache(self):
+        build = self.base / "home/.cache/build"
+        build.mkdir(parents=True)
+        self.check_report(f"{build}/report", f"./check {build}", HOME=f"{self.base}/home")
+
+    def test_a_variable_has_the_pattern_of_a_report(self):
+        folder = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp"))
+        self.check_report(f"{folder}/app-1.raw", "./check", PROFILE=f"{folder}/app-%p.raw")

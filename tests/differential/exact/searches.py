@@ -216,3 +216,9 @@ caches = [{{ paths = ["{cache}"], last_run = ["failed"] }}]\n"""
             self.write({"broken": broken})
             self.observed("./runner")
         self.assertEqual((cache / "failed").read_text(), "one")
+
+    @needs("cargo")
+    def test_the_id_of_a_package_depends_on_the_name_of_its_directory(self):
+        for name in ["app", "worktree"]:
+            self.checkout(crate({"src/lib.rs": ""}), name)
+            self.assertEqual(self.passes("cargo pkgid").stdout, self.bare("cargo pkgid").stdout)

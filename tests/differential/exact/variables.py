@@ -243,3 +243,19 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
         self.checkout({"a.c": "int main() {}\n", "meson.build": "project('a', 'c')\n"})
         self.prepare('rm evalmesh.toml && "$EVALMESH" init')
         self.assertIn("CFLAGS=-O3", self.passes("env", CFLAGS="-O3").stdout)
+
+    def test_each_withheld_variable_is_named_once(self):
+        self.checkout({"evalmesh.toml": f'variables = ["PATH", "{self.base.name}"]\n'})
+        for is_named in [True, False]:
+            self.assertEqual("UNHEARD_OF" in self.passes("true", UNHEARD_OF="1").stderr, is_named)
+
+    def test_the_settings_of_init_do_not_withhold_the_options_of_a_sanitizer(self):
+        self.checkout({})
+        self.prepare('rm evalmesh.toml && "$EVALMESH" init')
+        self.assertIn("UBSAN_OPTIONS=", self.passes("env", UBSAN_OPTIONS="halt_on_error=1").stdout)
+
+    def test_a_script_is_searched_although_the_command_cannot_be_cached(self):
+        self.checkout({"evalmesh.toml": 'variables = ["PATH"]\n', "job": 'test -z "$STRICT"\n'})
+        done = self.passes("sh -c 'cat /proc/1/status; sh job'", STRICT="1")
+        self.assertIn("not cached", done.stderr)
+        self.assertIn("does not list them: STRICT", done.stderr)

@@ -105,7 +105,7 @@ impl Watcher<'_> {
     }
 
     /// The temporary paths that the command has made and left, and that its next run would find.
-    fn fixed_temporary_paths(&self) -> impl Iterator<Item = (Input, Digest)> {
+    pub(super) fn fixed_temporary_paths(&self) -> impl Iterator<Item = (Input, Digest)> {
         // `mkstemp`, `mkdtemp` and their like make a path private. The crate `tempfile` does not,
         // and `cp -a` may open up a directory of `mktemp`.
         let is_fixed = |path: &&PathBuf| {

@@ -11,7 +11,7 @@ use super::searches::Implied;
 use crate::commands::config::profile::Contents;
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::watcher::processes::{UnitId, Use};
-use crate::commands::watcher::{Exposure, Watcher, exists};
+use crate::commands::watcher::{Exposure, Watcher, exists, is_real_dir};
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder};
 use crate::commands::workspace::rules::PathKind;
@@ -112,10 +112,10 @@ impl Watcher<'_> {
             && self.subtree(unit).iter().flat_map(|it| &units[*it].uses).any(is_lost)
     }
 
-    pub(super) fn is_lost(&self, used: &Use, job: UnitId) -> bool {
+    fn is_lost(&self, used: &Use, job: UnitId) -> bool {
         let Use::Path(path) = used else { return false };
         self.processes.is_changed_since(path, job)
-            && !path.is_dir()
+            && !is_real_dir(path)
             && !(self.is_new(path) && self.processes.is_taken_by_tool(path, job))
     }
 
@@ -275,7 +275,7 @@ impl Watcher<'_> {
     }
 
     /// Whether a path of the project is as the rest of the command had left it for a job.
-    pub(super) fn is_provided(&self, path: &Path, job: UnitId) -> bool {
+    fn is_provided(&self, path: &Path, job: UnitId) -> bool {
         self.rules.is_restored(path)
             && !self.processes.is_ever_changed_within(path, job)
             && !self.processes.is_changed_since(path, job)

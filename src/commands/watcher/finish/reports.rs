@@ -1,37 +1,86 @@
 //! Finds the places at which the caller of a check may expect a report.
 
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use crate::commands::watcher::Watcher;
 use crate::commands::workspace::rules::PathKind;
 
+/// A path in an argument or a variable, without its symlinks.
+pub(super) enum Place {
+    Existing(PathBuf),
+    /// How the names begin that a program makes of `cov/app-%p.profraw`, or of a mere prefix.
+    Beginning(PathBuf),
+}
+
+impl Place {
+    fn of(word: &str, cwd: &Path) -> Option<Self> {
+        if let Ok(path) = cwd.join(word).canonicalize() {
+            return (path != Path::new("/")).then_some(Self::Existing(path));
+        }
+        let (dir, name) = word.split(['%', '{', '*', '$']).next()?.rsplit_once('/')?;
+        let dir = cwd.join(dir).canonicalize().ok().filter(|_| !dir.is_empty())?;
+        Some(Self::Beginning(dir.join(name)))
+    }
+
+    fn path(&self) -> &Path {
+        let (Self::Existing(path) | Self::Beginning(path)) = self;
+        path
+    }
+
+    fn covers(&self, path: &Path) -> bool {
+        match self {
+            Self::Existing(place) => path.starts_with(place),
+            Self::Beginning(it) => {
+                path.as_os_str().as_bytes().starts_with(it.as_os_str().as_bytes())
+            }
+        }
+    }
+}
+
 impl Watcher<'_> {
-    /// The existing paths that the arguments name, and the temporary ones that variables name.
-    pub(super) fn named_places(&self) -> Vec<PathBuf> {
+    /// The places that the arguments name, and the temporary ones that variables name.
+    pub(super) fn named_places(&self) -> Vec<Place> {
         let question = self.question;
         let values = question
             .env
             .iter()
             .filter(|(name, _)| !question.project.profiles().is_ambient(&name.to_string_lossy()));
         let mut places: Vec<_> =
-            values.flat_map(|(_, value)| self.paths_in(&value.to_string_lossy())).collect();
-        // `HOME` and `TMPDIR` ask for nothing.
+            values.flat_map(|(_, value)| self.places_in(&value.to_string_lossy())).collect();
+        // `HOME`, `TMPDIR` and `PIP_CACHE_DIR` ask for nothing.
         places.retain(|place| {
-            self.rules.kind(place) == PathKind::Temporary
-                && !self.rules.is_temporary_root(place)
-                && question.dirs.home.as_ref() != Some(place)
+            let asks = match place {
+                Place::Existing(path) => {
+                    !self.rules.is_temporary_root(path)
+                        && question.dirs.home.as_ref() != Some(path)
+                        && (!self.rules.is_download(path) || path.is_file())
+                }
+                Place::Beginning(_) => true,
+            };
+            asks && self.rules.kind(place.path()) == PathKind::Temporary
         });
-        places.extend(question.argv.iter().flat_map(|arg| self.paths_in(arg)));
+        places.extend(question.argv.iter().flat_map(|arg| self.places_in(arg)));
         places
     }
 
-    /// The existing paths in a text such as `--report=xml:../out`, without their symlinks.
-    fn paths_in(&self, text: &str) -> Vec<PathBuf> {
+    /// Whether one of these places asks for a path that a replay does not restore.
+    pub(super) fn is_asked_for(&self, path: &Path, places: &[Place]) -> bool {
+        let is_left =
+            self.rules.kind(path) == PathKind::Temporary && !self.rules.is_disposable(path);
+        places.iter().any(|place| {
+            // The home directory does not ask for all that is in `~/.cache`.
+            let is_near = !self.rules.is_download(path) || self.rules.is_download(place.path());
+            place.path() == path && path.is_file() || is_left && is_near && place.covers(path)
+        })
+    }
+
+    /// The places in a text such as `--report=xml:../out`.
+    fn places_in(&self, text: &str) -> Vec<Place> {
         let words = text.split(|c: char| c.is_whitespace() || "=:,;\"'".contains(c));
         // A path may have spaces, or be joined to a short option.
         let words = words.chain(text.splitn(2, '='));
         let words = words.map(|it| it.strip_prefix('-').and_then(|it| it.get(1..)).unwrap_or(it));
-        let paths = words.filter_map(|word| self.question.cwd.join(word).canonicalize().ok());
-        paths.filter(|path| path != Path::new("/")).collect()
+        words.filter_map(|word| Place::of(word, &self.question.cwd)).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Checks the results that tools have taken from their own caches, and gives new ones an origin.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,11 +9,10 @@ use super::searches::Implied;
 use crate::commands::config::profile::{Profile, Results};
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::reasons::doubt::Doubt;
-use crate::commands::watcher::Watcher;
 use crate::commands::watcher::processes::{UnitId, Use};
 use crate::commands::watcher::results::go::{self, UsedResult};
+use crate::commands::watcher::{Watcher, exists, is_real_dir};
 use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder};
-use crate::commands::workspace::settings::Settings;
 use crate::id::Digest;
 
 impl Watcher<'_> {
@@ -25,32 +24,14 @@ impl Watcher<'_> {
         inputs
     }
 
-    /// Why a result that was used may be outdated. `read` has all files that the command has read.
-    /// What a job has made after such a result gets no origin.
-    pub(super) fn doubt_about_results(&mut self, read: &BTreeSet<PathBuf>) -> Option<Doubt> {
-        let Some(doubt) = self.doubt_about_go_results(read) else {
-            return self.ruff.doubted.as_ref().map(|it| Doubt::UnknownOrigin(self.display(it)));
-        };
-        for used in &self.go.used {
+    /// Why a result that was used may be outdated. What a job has made after it gets no origin.
+    pub(super) fn doubt_about_results(&mut self) -> Option<Doubt> {
+        let mut doubt = self.ruff.doubted.as_ref().map(|it| Doubt::UnknownOrigin(self.display(it)));
+        for used in self.go.used.iter().filter(|it| it.recipe.is_none()).rev() {
             self.processes.taint_unit(used.unit);
+            doubt = Some(Doubt::GoResult(used.package.clone()));
         }
-        Some(doubt)
-    }
-
-    fn doubt_about_go_results(&self, read: &BTreeSet<PathBuf>) -> Option<Doubt> {
-        let doubt = |used: &UsedResult| Some(Doubt::GoResult(used.package.clone()));
-        let mut settings = Settings::new(self.question, HashSet::new());
-        for used in &self.go.used {
-            let Some(recipe) = used.recipe else { return doubt(used) };
-            let Some(then) = self.origins.environment(recipe) else { return doubt(used) };
-            let recipe = (&self.origins.recipes, recipe);
-            if settings.changed(&used.entry, true, recipe, [then, &used.env]).is_some() {
-                return doubt(used);
-            }
-        }
-        let own = read.iter().filter(|path| self.is_own_file(path));
-        let (_, entry) = settings.read_by_own_code(own)?;
-        self.go.used.iter().find(|used| used.entry == entry).and_then(doubt)
+        doubt
     }
 
     /// The texts by which a runner says that it has skipped a test which nobody has accounted for.
@@ -120,19 +101,43 @@ impl Watcher<'_> {
             let uses = job.iter().flat_map(|it| &self.processes.units[*it].uses);
             let uses = uses.filter(|used| !is_scaffolding(used, program));
             all.extend(uses.filter_map(|used| {
-                self.source(used, Some(&job), listings).or_else(|| self.provided_dir(used, id))
+                self.provided(used, id).or_else(|| self.source(used, Some(&job), listings))
             }));
             all.extend(self.implied_by(id, implied));
+            all.extend(self.fixed_temporary_paths().filter(|(input, _)| {
+                self.processes.is_ever_changed_within(&self.question.dirs.path(&input.name), id)
+            }));
             has_run |= !unit.is_go_link;
         }
         has_run.then_some(all)
     }
 
-    /// The source for a directory that the rest of the command has made for a test.
-    fn provided_dir(&self, used: &Use, test: UnitId) -> Option<(Input, Digest)> {
-        let (Use::Path(path), dirs) = (used, &self.question.dirs) else { return None };
-        let counts = path.is_dir() && self.is_provided(path, test);
-        counts.then(|| Input::at(Kind::Type, path, dirs).now(dirs))
+    /// The source for what the rest of the command has changed before a test used it.
+    fn provided(&self, used: &Use, test: UnitId) -> Option<(Input, Digest)> {
+        let is_provided = |path: &Path| {
+            self.is_own_change(path)
+                && !self.processes.is_ever_changed_within(path, test)
+                && !self.rules.is_disposable(path)
+        };
+        let (kind, path) = match used {
+            Use::Path(path) if is_provided(path) && is_real_dir(path) => (Kind::Type, path),
+            Use::Path(path) if is_provided(path) && exists(path) => (Kind::State, path),
+            Use::Path(path) if is_provided(path) && self.is_changed_itself(path) => {
+                (Kind::Existence, path)
+            }
+            Use::Listing(dir) if self.changed_entries(dir).any(is_provided) => (Kind::Listing, dir),
+            _ => return None,
+        };
+        Some(Input::at(kind, path, &self.question.dirs).now(&self.question.dirs))
+    }
+
+    fn is_changed_itself(&self, path: &Path) -> bool {
+        self.was_absent.contains_key(path) || self.changed_below.contains(path)
+    }
+
+    fn changed_entries<'s>(&'s self, dir: &'s Path) -> impl Iterator<Item = &'s Path> {
+        let changed = self.changed.keys().chain(&self.changed_below).map(PathBuf::as_path);
+        changed.filter(move |path| path.parent() == Some(dir))
     }
 
     /// Whether the uses of a test are all that it depends on, and its output is all that it gives.
@@ -142,16 +147,21 @@ impl Watcher<'_> {
         if units().any(|unit| unit.is_tainted || unit.tool.is_some()) {
             return false;
         }
-        let mut uses = units().flat_map(|unit| &unit.uses);
-        if uses.any(|used| !is_scaffolding(used, program) && self.is_lost(used, test)) {
-            return false;
-        }
+        // What the test has found there is not known any more.
+        let is_lost = |path: &Path| self.processes.is_changed_since(path, test);
+        let mut uses = units().flat_map(|it| &it.uses).filter(|it| !is_scaffolding(it, program));
+        let has_lost_source = uses.any(|used| match used {
+            Use::Path(path) => is_lost(path),
+            Use::Listing(dir) => is_lost(dir) || self.changed_entries(dir).any(is_lost),
+            _ => false,
+        });
         let mut changed = self.changed.keys().chain(&self.changed_below);
-        !changed.any(|path| {
-            self.processes.is_ever_changed_within(path, test)
-                && self.rules.is_restored(path)
-                && !is_around(path, program)
-        })
+        !has_lost_source
+            && !changed.any(|path| {
+                self.processes.is_ever_changed_within(path, test)
+                    && self.rules.is_restored(path)
+                    && !is_around(path, program)
+            })
     }
 }
 

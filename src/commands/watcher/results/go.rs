@@ -11,6 +11,8 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tracing::debug;
+
 use crate::commands::config::profile::Results;
 use crate::commands::key::input::Inputs;
 use crate::commands::watcher::Watcher;
@@ -36,11 +38,10 @@ pub(in crate::commands::watcher) struct UsedResult {
     pub(in crate::commands::watcher) package: String,
     /// When its test ran, in microseconds since 1970.
     pub(in crate::commands::watcher) made_at: u64,
-    /// `None` if its origin is unknown, or a source has changed.
+    /// `None` if its origin is unknown, or it is outdated and could not be removed.
     pub(in crate::commands::watcher) recipe: Option<u32>,
-    /// The unit of go's process, and its variables.
+    /// The unit of go's process.
     pub(in crate::commands::watcher) unit: UnitId,
-    pub(in crate::commands::watcher) env: Arc<Environment>,
 }
 
 /// A file `HASH-a`, which names the file with the data of an action.
@@ -73,17 +74,25 @@ impl Watcher<'_> {
             // The command has the inputs of that test already, but the current job lacks them.
             return self.processes.taint();
         }
-        let must_run = self.question.is_fresh
-            || self.question.compares_files
-            || made_at <= self.go.expired_until;
-        if must_run && fs::remove_file(path).is_ok() {
-            return;
-        }
         // go renews the time of an entry that it uses, after which the origin is not found.
         let recipe = match self.go.used.iter().find(|it| it.entry == path) {
-            Some(earlier) => earlier.recipe.filter(|recipe| self.is_current(*recipe)),
-            None => self.current_recipe(path, Results::Go),
+            Some(earlier) => earlier.recipe,
+            None => self.recipe_of_result(path, Results::Go),
         };
+        let holds = |recipe: u32| {
+            self.origins.environment(recipe).is_some_and(|then| then.is_same_for_tests(env))
+                && self.is_current(recipe)
+        };
+        let must_run = self.question.is_fresh
+            || self.question.compares_files
+            || traits.always_runs
+            || made_at <= self.go.expired_until
+            || recipe.is_some_and(|it| !holds(it));
+        if must_run && fs::remove_file(path).is_ok() {
+            debug!(package, "removed a result of go, so that its test runs");
+            return;
+        }
+        let recipe = recipe.filter(|_| !must_run);
         if let Some(recipe) = recipe {
             let sources: Inputs = self.sources_of_result(recipe).cloned().collect();
             self.adopt(&sources);
@@ -93,8 +102,7 @@ impl Watcher<'_> {
         if self.processes.ancestors(unit).any(|it| self.processes.units[it].go_test.is_some()) {
             self.processes.taint();
         }
-        let (entry, env) = (path.to_owned(), Arc::clone(env));
-        self.go.used.push(UsedResult { entry, package, made_at, recipe, unit, env });
+        self.go.used.push(UsedResult { entry: path.to_owned(), package, made_at, recipe, unit });
     }
 }
 

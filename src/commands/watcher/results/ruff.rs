@@ -13,8 +13,8 @@ use tracing::debug;
 
 use crate::commands::config::profile::Results;
 use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::watcher::processes::ROOT;
 use crate::commands::watcher::{Exposure, Watcher};
-use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 
 #[derive(Default)]
@@ -46,15 +46,14 @@ impl Watcher<'_> {
     }
 
     pub(super) fn use_ruff_results(&mut self, path: &Path) {
-        // Anywhere else the file is an input itself.
-        let is_cache = matches!(self.kind(path), PathKind::Cache(_) | PathKind::Ignored);
-        if !is_cache || !is_cache_file(path) || !path.is_file() || self.ruff.written.contains(path)
+        // The origin of a job's files has only what that job has examined itself.
+        let is_in_job = self.processes.unit() != ROOT;
+        if !is_cache_file(path) || !path.is_file() || self.ruff.written.contains(path) && !is_in_job
         {
             return;
         }
-        // The origin of a job's files has only what that job has examined itself.
-        let is_in_job = self.processes.ancestors(self.processes.unit()).count() > 1;
-        let Some(recipe) = self.current_recipe(path, Results::Ruff).filter(|_| !is_in_job) else {
+        let recipe = self.recipe_of_result(path, Results::Ruff);
+        let Some(recipe) = recipe.filter(|it| !is_in_job && self.is_current(*it)) else {
             debug!(path = %path.display(), "removing results of ruff that may be outdated");
             if fs::remove_file(path).is_err() && path.exists() {
                 self.ruff.doubted = Some(path.to_owned());

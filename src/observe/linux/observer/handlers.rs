@@ -30,9 +30,12 @@ impl Observer {
         let released = match call? {
             Syscall::SetHandler => {
                 let mut action = [0; 16];
-                if self.memory.read(thread, args[1], &mut action).ok()? {
+                let read = self.memory.read(thread, args[1], &mut action);
+                if read.as_ref().map_or(args[1] != 0, |has_action| *has_action) {
                     let (fields, _) = action.as_chunks();
                     let fields = [fields[0], fields[1]].map(u64::from_ne_bytes);
+                    // After `PR_SET_DUMPABLE`, any action may be a handler that interrupts.
+                    let fields = if read.is_ok() { fields } else { [u64::MAX, 0] };
                     let (handlers, signal) = (&mut member.handlers, int_arg(args[0]));
                     self.signals.on_action(pid, supervisor, handlers, signal, fields);
                     if signal == libc::SIGCHLD

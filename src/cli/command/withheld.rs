@@ -1,0 +1,69 @@
+//! Says which variables `evalmesh.toml` has kept from a command.
+//!
+//! No list of what tools read is complete. So each variable is named at least once, and those that
+//! are known to matter every time.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::path::Path;
+
+use super::text::{self, one_line};
+use crate::cli::note;
+use crate::commands::{Outcome, Question};
+
+/// A folder in the data directory. For each list of `variables`, a file has the names that were told.
+const TOLD: &str = "withheld";
+
+pub(super) fn note_withheld(names: &[String]) {
+    if !names.is_empty() {
+        note!("evalmesh: {}", one_line(&text::withheld(names)));
+    }
+}
+
+/// Names all of them after a failure, and otherwise those that the command seems to read.
+pub(super) fn note_after(outcome: &Outcome, question: &Question, data_dir: &Path) {
+    let for_tools = question.unlisted_among(&outcome.tool_variables);
+    if outcome.status != 0 && outcome.signal.is_none() {
+        let mut names = question.unlisted_variables();
+        names.sort_by_key(|name| !for_tools.contains(name));
+        return note_withheld(&names);
+    }
+    note_withheld(&for_tools);
+    let Some((list, mut others)) = question.unlisted_and_not_ambient() else { return };
+    others.retain(|name| !for_tools.contains(name));
+    let news = take_news(&data_dir.join(TOLD), &list.to_string(), others).unwrap_or_default();
+    if !news.is_empty() {
+        let names = one_line(&news.join(", "));
+        note!("evalmesh: said once: evalmesh.toml keeps these variables from commands: {names}");
+    }
+}
+
+/// Returns the names that the file `list` in `dir` lacks, and adds them to it.
+fn take_news(dir: &Path, list: &str, mut names: Vec<String>) -> io::Result<Vec<String>> {
+    let told = fs::read_to_string(dir.join(list)).unwrap_or_default();
+    names.retain(|name| !told.split('\0').any(|it| it == name));
+    if !names.is_empty() {
+        fs::create_dir_all(dir)?;
+        let mut file = OpenOptions::new().create(true).append(true).open(dir.join(list))?;
+        file.write_all((names.join("\0") + "\0").as_bytes())?;
+    }
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_news_once_for_each_list() {
+        let dir = tempfile::tempdir().unwrap();
+        let news = |list, names: &str| {
+            let names = names.split(' ').map(str::to_owned).collect();
+            take_news(&dir.path().join(TOLD), list, names).unwrap().join(" ")
+        };
+        assert_eq!(news("one", "AB C"), "AB C");
+        assert_eq!(news("one", "A AB C"), "A");
+        assert_eq!(news("one", "A C"), "");
+        assert_eq!(news("two", "A C"), "A C");
+    }
+}
