@@ -11,7 +11,7 @@ use super::text::{self, one_line};
 use crate::cli::note;
 use crate::commands::{Outcome, Question};
 
-/// A folder in the data directory. For each list of `variables`, a file has the names that were told.
+/// A folder in the data directory. It has a file of the names told for each list of `variables`.
 const TOLD: &str = "withheld";
 
 pub(super) fn note_withheld(names: &[String]) {

@@ -66,12 +66,17 @@ impl Watcher<'_> {
 
     /// Whether one of these places asks for a path that a replay does not restore.
     pub(super) fn is_asked_for(&self, path: &Path, places: &[Place]) -> bool {
-        let is_left =
-            self.rules.kind(path) == PathKind::Temporary && !self.rules.is_disposable(path);
+        let is_download = self.rules.is_download(path);
+        let is_left = match self.rules.kind(path) {
+            PathKind::Temporary => true,
+            PathKind::Ordinary => is_download,
+            PathKind::Cache(_) | PathKind::Ignored => false,
+        };
         places.iter().any(|place| {
             // The home directory does not ask for all that is in `~/.cache`.
-            let is_near = !self.rules.is_download(path) || self.rules.is_download(place.path());
-            place.path() == path && path.is_file() || is_left && is_near && place.covers(path)
+            let is_near = !is_download || self.rules.is_download(place.path());
+            place.path() == path && path.is_file()
+                || is_left && is_near && place.covers(path) && !self.rules.is_disposable(path)
         })
     }
 

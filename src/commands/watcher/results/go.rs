@@ -131,9 +131,9 @@ fn result_in(path: &Path) -> Option<(String, u64)> {
 pub(in crate::commands::watcher) fn test_program(line: &[String]) -> Option<(&Path, bool)> {
     line.windows(3)
         .find_map(|words| {
-            let is_link =
-                words[0].ends_with("/link") && words[1] == "-o" && words[2].ends_with(".test");
-            is_link.then(|| (Path::new(&words[2]), true))
+            let output = Path::new(&words[2]);
+            let is_link = words[0].ends_with("/link") && words[1] == "-o";
+            (is_link && output.extension()? == "test").then_some((output, true))
         })
         .or_else(|| {
             let run = line.windows(2).find(|words| words[1].starts_with("-test.testlogfile="))?;
