@@ -190,6 +190,8 @@ pub(super) struct Watcher<'a> {
     hidden: Hidden,
     /// Whether a compiler or part has run for more than a check.
     builds_outside_checks: bool,
+    /// The arguments with a slash that it has given to a runner or a nested run.
+    args_of_runners: BTreeSet<String>,
     /// The files that it has executed.
     executed: FastSet<PathBuf>,
     /// The patterns of the variables that the tools in its cached parts read.
@@ -340,6 +342,7 @@ impl<'a> Watcher<'a> {
             is_quiet_compiler: false,
             hidden: Hidden::default(),
             builds_outside_checks: false,
+            args_of_runners: BTreeSet::new(),
             executed: FastSet::default(),
             tool_variables: BTreeSet::new(),
             last_run_files: BTreeSet::new(),

@@ -104,10 +104,23 @@ fn examine(path: &Path, source: &Path) -> Option<Bytecode> {
     };
     // Unlike the modification time, the ctime cannot be set back.
     let written = file.metadata().ok().map(|it| (it.mtime(), it.mtime_nsec()))?;
-    // A symlink may have led to another source.
-    let of_link = fs::symlink_metadata(source).ok()?;
-    let is_newer = [of_source, of_link].iter().all(|it| written > (it.ctime(), it.ctime_nsec()));
+    let mut entries = links_behind(source).into_iter().chain([of_source]);
+    let is_newer = entries.all(|it| written > (it.ctime(), it.ctime_nsec()));
     is_trusted.then_some(if is_newer { Bytecode::Current } else { Bytecode::InDoubt })
+}
+
+/// If a source is a symlink, that and all further ones on the way. Each may have led elsewhere.
+fn links_behind(source: &Path) -> Vec<fs::Metadata> {
+    const MAX_LINKS: usize = 40;
+    let (mut found, mut pending) = (Vec::new(), vec![source.to_owned()]);
+    while let Some(path) = pending.pop().filter(|_| found.len() < MAX_LINKS) {
+        let (Ok(target), Some(dir)) = (fs::read_link(&path), path.parent()) else { continue };
+        found.extend(fs::symlink_metadata(&path));
+        pending.extend(
+            target.ancestors().filter(|it| it.file_name().is_some()).map(|it| dir.join(it)),
+        );
+    }
+    found
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use walkdir::WalkDir;
 
-use super::{ChangedPath, Exposure, Watcher, exists};
+use super::{ChangedPath, Exposure, Watcher, exists, is_real_dir};
 use crate::commands::config::profile::Contents;
 use crate::commands::key::confinement;
 use crate::commands::key::input;
@@ -405,11 +405,6 @@ impl Watcher<'_> {
 /// Whether this process has write permission for a file or directory.
 fn may_write(path: &Path) -> bool {
     rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
-}
-
-/// Whether `path` is a directory, and not a symlink to one.
-fn is_real_dir(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
 fn is_nonempty_dir(path: &Path) -> bool {

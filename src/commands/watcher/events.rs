@@ -31,6 +31,7 @@ impl EventSink for Watcher<'_> {
                 self.kinds.clear();
             }
         }
+        self.note_args_of_runner(&program);
         self.track_program(&program);
         self.note_toolchain(&program);
         self.track_names_in_git();
@@ -157,9 +158,12 @@ impl EventSink for Watcher<'_> {
         );
         // CMake searches `/proc` whenever a program is missing.
         let is_build = self.processes.has_build_tool() || !self.compared.is_empty();
-        // The warning about withheld variables goes by the files that are read.
-        let may_withhold = self.question.project.variables.is_some();
-        if hides_files || reason.is_due_to_observation() || !is_build && !may_withhold {
+        // The warning about withheld variables goes by the files that are read, and so does the
+        // removal of the results that tools keep.
+        let needs_reads = self.question.project.variables.is_some()
+            || self.question.is_fresh
+            || self.question.compares_files;
+        if hides_files || reason.is_due_to_observation() || !is_build && !needs_reads {
             self.mark_unrecordable(reason);
         }
     }

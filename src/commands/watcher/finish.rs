@@ -362,6 +362,7 @@ impl Watcher<'_> {
             self.question.project.profiles().is_report(path)
                 && matches!(self.rules.kind(path), PathKind::Cache(Contents::Validated))
                 || self.is_product_in_cache(path)
+                || self.rules.kind(path) == PathKind::Temporary && self.rules.is_cache_data(path)
         };
         let places = LazyCell::new(|| self.named_places());
         let is_named = |path: &PathBuf| {

@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use super::FastMap;
 use super::modes::Capture;
-use super::results::go;
 use crate::commands::config::aliases;
 use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::config::patterns::any_matches;
@@ -335,6 +334,12 @@ impl<'a> Processes<'a> {
         changers.flat_map(|it| self.ancestors(*it)).any(|it| it == unit)
     }
 
+    /// Whether a changed path was changed last outside of all the tools around a job.
+    pub(super) fn is_changed_outside(&self, path: &Path, job: UnitId) -> bool {
+        let outermost = self.ancestors(job).filter(|it| self.units[*it].tool.is_some()).last();
+        outermost.is_some_and(|tool| !self.is_changed_within(path, tool))
+    }
+
     /// Whether only a job and then its tool have changed a path, as when ninja removes a `.d` file.
     pub(super) fn is_taken_by_tool(&self, path: &Path, job: UnitId) -> bool {
         let change = self.last_changes.get(path);
@@ -472,7 +477,7 @@ impl<'a> Processes<'a> {
 
     /// Adds a unit for a child of go that is skipped if go has the result of a test.
     fn add_go_test(&mut self, parent: UnitId, line: &[String]) -> Option<UnitId> {
-        let (program, is_link) = go::test_program(line)?;
+        let (program, is_link) = go_test_program(line)?;
         let program = program.parent()?.canonicalize().ok()?.join(program.file_name()?);
         let unit = self.add_unit(parent, None);
         self.units[unit].go_test = Some(program);
@@ -519,4 +524,19 @@ fn is_own_script(
     is_own(&program.path)
         && any_matches(&profile.programs, name)
         && program.path.canonicalize().is_ok_and(|it| it != program.executable && is_own(&it))
+}
+
+/// The test program that a child of go runs or links, and whether it links it. With `-exec` or
+/// `-toolexec`, the command line starts with another program.
+fn go_test_program(line: &[String]) -> Option<(&Path, bool)> {
+    line.windows(3)
+        .find_map(|words| {
+            let output = Path::new(&words[2]);
+            let is_link = words[0].ends_with("/link") && words[1] == "-o";
+            (is_link && output.extension()? == "test").then_some((output, true))
+        })
+        .or_else(|| {
+            let run = line.windows(2).find(|words| words[1].starts_with("-test.testlogfile="))?;
+            Some((Path::new(&run[0]), false))
+        })
 }

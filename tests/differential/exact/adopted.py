@@ -114,3 +114,21 @@ class Adopted(Case):
         self.passes("./job")
         self.passes("make")
         self.assertFalse(self.is_green("make"))
+
+    @needs("make")
+    def test_a_script_changes_a_directory_or_a_listing_for_one_build(self):
+        for number, (before, after, later) in enumerate([
+            ("true", "mkdir plugins", "true"),
+            ("mkdir plugins", "true", "rmdir plugins"),
+            ("true", "touch gen/b", "true"),
+            ("touch gen/b", "true", "rm gen/b"),
+        ]):
+            recipe = "cat title > out; ls gen >> out; [ ! -d plugins ] || echo plugins >> out"
+            self.checkout({
+                ".gitignore": "out\n", "gen/a": "", "job": sh(before, "make", after),
+                "Makefile": f"test: out\n\tcat out\nout: title\n\t{recipe}\n",
+            }, f"case-{number}")
+            self.passes("./job")
+            self.prepare(later)
+            self.passes("make")
+            self.assertFalse(self.is_green("make"), (before, after))

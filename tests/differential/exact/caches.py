@@ -64,9 +64,10 @@ class One(unittest.TestCase):
     def test_a_source_is_linked_to_another_of_the_same_size_and_time(self):
         test = "import unittest, mode\nclass One(unittest.TestCase):\n"
         self.checkout({"test_one.py": test + "    def test(self): assert mode.N == 1\n",
-                       "a": "N = 1\n", "b": "N = 2\n"})
+                       "a/n": "N = 1\n", "b/n": "N = 2\n"})
         command = f"{sys.executable} -m unittest"
-        self.prepare(f"touch -r a b; ln -s a mode.py; sleep 0.05; {command}; ln -sf b mode.py")
+        self.prepare("touch -r a/n b/n; ln -s a cur; ln -s cur/n mode.py")
+        self.prepare(f"sleep 0.05; {command}; ln -sfn b cur")
         self.passes(command)
         self.assertFalse(self.is_green(command))
 

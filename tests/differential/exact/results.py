@@ -93,6 +93,7 @@ class GoResults(Case):
             self.assertIn("ok  \texample.org/app/one", done.stdout)
             self.assertNotIn("(cached)", done.stdout)
             self.assert_runs(f"sh -c '$RUN {option} {GO_TEST}'")
+            self.assert_runs(f"{option} sh -c 'cat /proc/1/status; {GO_TEST}'")
 
     @needs("go", "setpriv")
     def test_a_variable_or_the_umask_of_a_skipped_test_has_changed(self):
@@ -120,6 +121,32 @@ class GoResults(Case):
             self.prepare("ln -s two link")
             self.passes("./job")
             self.assert_in_doubt()
+
+    @needs("go")
+    def test_a_skipped_test_has_written_to_a_named_temporary_directory(self):
+        self.env["REPORTS"] = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp"))
+        self.module('echo > "$REPORTS/report"')
+        self.passes(GO_TEST)
+        self.prepare('rm "$REPORTS/report"')
+        self.assert_runs()
+
+    @needs("go")
+    def test_a_skipped_test_needs_a_temporary_directory(self):
+        scratch = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp")) + "/scratch"
+        self.module(f"echo > {scratch}/a && rm {scratch}/a")
+        self.prepare(f"mkdir {scratch}")
+        self.passes(GO_TEST)
+        self.prepare(f"rmdir {scratch}")
+        self.assert_runs(verdict="FAIL")
+
+    @needs("go")
+    def test_other_ways_to_ask_for_a_real_run(self):
+        self.module("true")
+        self.env["GOENV"] = f"{self.base}/env"
+        for option in ["--bench=.", "-test.bench=."]:
+            self.assertIn("runs each time", self.passes(f"{GO_TEST} {option}").stderr)
+        self.prepare("go env -w GOFLAGS=-count=1")
+        self.assertIn("runs each time", self.passes(GO_TEST).stderr)
 
     @needs("go")
     def test_a_skipped_test_has_left_a_temporary_directory(self):
@@ -289,6 +316,23 @@ class PytestData(Case):
             self.write({f".pytest_cache/v/{key}": "true"})
             self.assert_fails_as_bare("pytest")
             self.prepare("rm -r .pytest_cache/v/app")
+
+    def test_a_test_stores_a_value_of_the_fixture(self):
+        self.project("def test(cache): cache.set('app/mode', open('mode').read())\n")
+        for mode in "11121":
+            self.write({"mode": mode})
+            self.passes("pytest")
+            self.assertEqual(self.read(".pytest_cache/v/app/mode"), f'"{mode}"')
+
+    @needs("make")
+    def test_a_makefile_names_the_report(self):
+        report = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp")) + "/a.xml"
+        self.project("def test(): pass\n")
+        for prefix in ["", "$$RUN"]:
+            self.write({"Makefile": f"test:\n\t{prefix} pytest --junitxml={report}\n"})
+            for _ in range(3):
+                self.passes("make test")
+                self.prepare(f"rm {report}")
 
     def test_an_override_asks_for_the_last_failures(self):
         self.project("def test(): pass\n")

@@ -47,7 +47,7 @@ fn commands_get_only_the_listed_variables_and_a_failure_says_so() {
     for (mode, other, then) in [("a", "1", Runs), ("a", "2", Remembered), ("b", "2", Runs)] {
         let output = run(&[("APP_MODE", mode), ("OTHER", other)], &line);
         assert_eq!(check(&output, mode, then, 0), format!("{mode}-\n"));
-        assert!(!text(&output.stderr).contains("withheld"));
+        assert!(text(&output.stderr).contains("does not list them: OTHER\n"));
     }
     let told = text(&run(&[("OTHER", "1")], &["false"]).stderr);
     assert!(told.contains("variables were withheld") && told.contains("OTHER"), "{told}");

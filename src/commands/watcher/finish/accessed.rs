@@ -33,7 +33,7 @@ impl Watcher<'_> {
         inputs.extend(self.places_of_blind_writes());
         inputs.extend(self.overwritable_files());
         inputs.extend(self.fixed_temporary_paths());
-        inputs.extend(self.parents_of_changes());
+        inputs.extend(self.parents_of_changes(|_| true));
         inputs.extend(self.usable_caches());
         inputs.extend(self.ways_to_real_paths());
         Ok(inputs)
@@ -122,7 +122,10 @@ impl Watcher<'_> {
 
     /// The directories in which the command has made or written files must be there. Those of a
     /// compiler's or test's outputs are left to the replay, which checks them too.
-    fn parents_of_changes(&self) -> impl Iterator<Item = (Input, Digest)> {
+    pub(super) fn parents_of_changes(
+        &self,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> impl Iterator<Item = (Input, Digest)> {
         let counts = |path: &Path, was_absent: bool| match self.rules.kind(path) {
             PathKind::Ordinary if exists(path) => {
                 self.rules.is_restored(path) && !self.question.is_implicit()
@@ -133,7 +136,7 @@ impl Watcher<'_> {
         };
         let changed = self.changed.iter();
         let parents: BTreeSet<_> = changed
-            .filter(|(path, it)| counts(path, input::is_absent(it.before)))
+            .filter(|(path, it)| is_wanted(path) && counts(path, input::is_absent(it.before)))
             .filter_map(|(path, _)| path.parent())
             .collect();
         let dirs = &self.question.dirs;

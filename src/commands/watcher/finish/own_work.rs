@@ -1,7 +1,7 @@
-//! Says how a job in a tool's cache depends on what the command itself has changed.
+//! Says how a job depends on what the command itself has changed.
 //!
 //! Such paths are no inputs of this command. But a later one may skip the job without making them,
-//! and the job's files are then no inputs either.
+//! and the job's files are then no inputs either, or are taken for current.
 //!
 //! Invariant: each such path is a source as it was left. If the job may have seen another state,
 //! its files get no origin.
@@ -11,7 +11,7 @@ use std::path::Path;
 
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::watcher::processes::{UnitId, Use};
-use crate::commands::watcher::{Exposure, Watcher};
+use crate::commands::watcher::{Exposure, Watcher, exists, is_real_dir};
 use crate::commands::workspace::rules::PathKind;
 
 /// The paths that an exited command has changed.
@@ -34,7 +34,7 @@ impl<'w> OwnWork<'w> {
         work
     }
 
-    /// The sources of a job among them. `None` if one is not known any more.
+    /// The sources of a job in a tool's cache among them. `None` if one is not known any more.
     pub(super) fn sources_of(&self, job: UnitId) -> Option<Inputs> {
         let (watcher, processes) = (self.watcher, &self.watcher.processes);
         let mut found = Vec::new();
@@ -76,6 +76,32 @@ impl<'w> OwnWork<'w> {
         Some(found.into_iter().map(as_left).collect())
     }
 
+    /// The same for a job of make or ninja, whose files are sources already: its directories and
+    /// the entries that it has listed. What its own build makes comes alike in a clean build.
+    pub(super) fn places_of(&self, job: UnitId) -> Option<Inputs> {
+        let (watcher, processes) = (self.watcher, &self.watcher.processes);
+        let mut found = Vec::new();
+        for used in watcher.subtree(job).iter().flat_map(|unit| &processes.units[*unit].uses) {
+            match used {
+                Use::Path(dir) if watcher.is_new(dir) && is_real_dir(dir) => found.push(&**dir),
+                Use::Listing(dir) => found.extend(self.entries(dir)),
+                _ => {}
+            }
+        }
+        found.retain(|it| watcher.rules.is_restored(it) && processes.is_changed_outside(it, job));
+        let was_other = |path: &&Path| {
+            processes.is_changed_since(path, job) && (watcher.is_new(path) || !exists(path))
+        };
+        let dirs = &watcher.question.dirs;
+        let as_left = |path: &&Path| Input::at(Kind::Existence, path, dirs).now(dirs);
+        (!found.iter().any(was_other)).then(|| found.iter().map(as_left).collect())
+    }
+
+    /// The entries of a directory that the command has changed.
+    pub(super) fn changed_in(&self, dir: &Path) -> impl Iterator<Item = &'w Path> {
+        self.by_parent.get(dir).into_iter().flatten().copied()
+    }
+
     /// Whether a source may have been other than it is now while a tool skipped its job.
     pub(super) fn was_other(&self, source: &Input, tool: UnitId) -> bool {
         if !source.is_path() {
@@ -96,8 +122,7 @@ impl<'w> OwnWork<'w> {
     fn entries(&self, dir: &Path) -> impl Iterator<Item = &'w Path> {
         let rules = &self.watcher.rules;
         let kind_of_dir = rules.kind(dir);
-        let entries = self.by_parent.get(dir).into_iter().flatten().copied();
-        entries.filter(move |path| match rules.kind(path) {
+        self.changed_in(dir).filter(move |path| match rules.kind(path) {
             kind @ PathKind::Cache(_) => kind == kind_of_dir,
             _ => true,
         })

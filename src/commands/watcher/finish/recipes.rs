@@ -97,10 +97,14 @@ impl Watcher<'_> {
         if self.has_lost_source(unit) {
             return None;
         }
-        // The files of other tools are inputs themselves.
-        let is_job_in_cache = self.processes.units[unit].tool.is_none()
-            && self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty());
-        if is_job_in_cache { own_work.sources_of(unit) } else { Some(Inputs::new()) }
+        if self.processes.units[unit].tool.is_some() {
+            Some(Inputs::new())
+        } else if self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty())
+        {
+            own_work.sources_of(unit)
+        } else {
+            own_work.places_of(unit)
+        }
     }
 
     /// Whether a job has used a file that the rest of the command then changed or removed, as a

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::commands::watcher::Watcher;
 use crate::commands::workspace::rules::PathKind;
+use crate::observe::Program;
 
 /// A path in an argument or a variable, without its symlinks.
 pub(super) enum Place {
@@ -14,7 +15,9 @@ pub(super) enum Place {
 }
 
 impl Place {
-    fn of(word: &str, cwd: &Path) -> Option<Self> {
+    fn of(word: &str, cwd: &Path, home: Option<&Path>) -> Option<Self> {
+        // Many programs expand this themselves.
+        let (cwd, word) = home.zip(word.strip_prefix("~/")).unwrap_or((cwd, word));
         if let Ok(path) = cwd.join(word).canonicalize() {
             return (path != Path::new("/")).then_some(Self::Existing(path));
         }
@@ -39,7 +42,7 @@ impl Place {
 }
 
 impl Watcher<'_> {
-    /// The places that the arguments name, and the temporary ones that variables name.
+    /// The places that arguments name, and the temporary ones that variables name.
     pub(super) fn named_places(&self) -> Vec<Place> {
         let question = self.question;
         let values = question
@@ -60,8 +63,19 @@ impl Watcher<'_> {
             };
             asks && self.rules.kind(place.path()) == PathKind::Temporary
         });
-        places.extend(question.argv.iter().flat_map(|arg| self.places_in(arg)));
+        let args = question.argv.iter().chain(&self.args_of_runners);
+        places.extend(args.flat_map(|arg| self.places_in(arg)));
         places
+    }
+
+    /// Notes the arguments of a runner or a nested run, which may name a report too.
+    pub(in crate::commands::watcher) fn note_args_of_runner(&mut self, program: &Program) {
+        let traits = self.processes.traits();
+        if traits.is_runner() || traits.profiles.iter().any(|it| it.name().starts_with("evalmesh"))
+        {
+            let args = program.args.iter().skip(1).filter_map(|arg| arg.to_str());
+            self.args_of_runners.extend(args.filter(|it| it.contains('/')).map(str::to_owned));
+        }
     }
 
     /// Whether one of these places asks for a path that a replay does not restore.
@@ -86,6 +100,10 @@ impl Watcher<'_> {
         // A path may have spaces, or be joined to a short option.
         let words = words.chain(text.splitn(2, '='));
         let words = words.map(|it| it.strip_prefix('-').and_then(|it| it.get(1..)).unwrap_or(it));
-        words.filter_map(|word| Place::of(word, &self.question.cwd)).collect()
+        words
+            .filter_map(|word| {
+                Place::of(word, &self.question.cwd, self.question.dirs.home.as_deref())
+            })
+            .collect()
     }
 }

@@ -1,10 +1,13 @@
 //! Checks the results that tools have taken from their own caches, and gives new ones an origin.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::listings::Listings;
+use super::own_work::OwnWork;
+use super::reports::Place;
 use super::searches::Implied;
 use crate::commands::config::profile::{Profile, Results};
 use crate::commands::key::input::{Input, Inputs, Kind};
@@ -14,6 +17,14 @@ use crate::commands::watcher::results::go::{self, UsedResult};
 use crate::commands::watcher::{Watcher, exists, is_real_dir};
 use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder};
 use crate::id::Digest;
+
+/// What is known of the whole command, and is needed for the origin of each test.
+struct Around<'w> {
+    listings: &'w Listings,
+    implied: Implied,
+    own_work: OwnWork<'w>,
+    places: Vec<Place>,
+}
 
 impl Watcher<'_> {
     /// What ruff has examined only in the runs whose results it has used.
@@ -58,11 +69,15 @@ impl Watcher<'_> {
             generated.files.extend(self.ruff.written.iter().map(|path| (path.clone(), origin)));
         }
 
-        let mut implied = None;
+        let around = LazyCell::new(|| Around {
+            listings,
+            implied: self.implied_inputs(),
+            own_work: OwnWork::of(self),
+            places: self.named_places(),
+        });
         for (entry, env) in &self.go.written {
             let Some(package) = go::tested_package(entry) else { continue };
-            let implied = implied.get_or_insert_with(|| self.implied_inputs());
-            if let Some(sources) = self.sources_of_package(&package, listings, implied) {
+            if let Some(sources) = self.sources_of_package(&package, &around) {
                 let recipe = builder.add(Results::Go.name(), true, sources, Vec::new());
                 generated.environments.push(Arc::clone(env));
                 generated.files.push((entry.clone(), Origin::Built(recipe)));
@@ -85,8 +100,7 @@ impl Watcher<'_> {
     fn sources_of_package(
         &self,
         package: &str,
-        listings: &Listings,
-        implied: &Implied,
+        around: &Around<'_>,
     ) -> Option<Vec<(Input, Digest)>> {
         let (mut all, mut has_run) = (Vec::new(), false);
         for (id, unit) in self.processes.units.iter().enumerate() {
@@ -95,25 +109,29 @@ impl Watcher<'_> {
                 continue;
             };
             let job = self.subtree(id);
-            if !self.can_be_skipped(id, &job, program) {
+            if !self.can_be_skipped(id, &job, program, &around.own_work) {
                 return None;
             }
             let uses = job.iter().flat_map(|it| &self.processes.units[*it].uses);
             let uses = uses.filter(|used| !is_scaffolding(used, program));
             all.extend(uses.filter_map(|used| {
-                self.provided(used, id).or_else(|| self.source(used, Some(&job), listings))
+                let provided = self.provided(used, id, &around.own_work);
+                provided.or_else(|| self.source(used, Some(&job), around.listings))
             }));
-            all.extend(self.implied_by(id, implied));
-            all.extend(self.fixed_temporary_paths().filter(|(input, _)| {
-                self.processes.is_ever_changed_within(&self.question.dirs.path(&input.name), id)
-            }));
+            all.extend(self.implied_by(id, &around.implied));
+            all.extend(self.conditions_of_changes(id, around));
             has_run |= !unit.is_go_link;
         }
         has_run.then_some(all)
     }
 
     /// The source for what the rest of the command has changed before a test used it.
-    fn provided(&self, used: &Use, test: UnitId) -> Option<(Input, Digest)> {
+    fn provided(
+        &self,
+        used: &Use,
+        test: UnitId,
+        own_work: &OwnWork<'_>,
+    ) -> Option<(Input, Digest)> {
         let is_provided = |path: &Path| {
             self.is_own_change(path)
                 && !self.processes.is_ever_changed_within(path, test)
@@ -125,7 +143,7 @@ impl Watcher<'_> {
             Use::Path(path) if is_provided(path) && self.is_changed_itself(path) => {
                 (Kind::Existence, path)
             }
-            Use::Listing(dir) if self.changed_entries(dir).any(is_provided) => (Kind::Listing, dir),
+            Use::Listing(dir) if own_work.changed_in(dir).any(is_provided) => (Kind::Listing, dir),
             _ => return None,
         };
         Some(Input::at(kind, path, &self.question.dirs).now(&self.question.dirs))
@@ -135,13 +153,27 @@ impl Watcher<'_> {
         self.was_absent.contains_key(path) || self.changed_below.contains(path)
     }
 
-    fn changed_entries<'s>(&'s self, dir: &'s Path) -> impl Iterator<Item = &'s Path> {
-        let changed = self.changed.keys().chain(&self.changed_below).map(PathBuf::as_path);
-        changed.filter(move |path| path.parent() == Some(dir))
+    /// The conditions for what a test has changed outside the project.
+    fn conditions_of_changes(&self, test: UnitId, around: &Around<'_>) -> Vec<(Input, Digest)> {
+        let dirs = &self.question.dirs;
+        let is_own = |path: &Path| self.processes.is_ever_changed_within(path, test);
+        let changed = self.changed.keys().chain(&self.changed_below).filter(|path| is_own(path));
+        let reports = changed.filter(|it| it.is_file() && self.is_asked_for(it, &around.places));
+        let mut all: Vec<_> =
+            reports.map(|it| Input::at(Kind::State, it, dirs).now(dirs)).collect();
+        all.extend(self.fixed_temporary_paths().filter(|(it, _)| is_own(&dirs.path(&it.name))));
+        all.extend(self.parents_of_changes(is_own));
+        all
     }
 
     /// Whether the uses of a test are all that it depends on, and its output is all that it gives.
-    fn can_be_skipped(&self, test: UnitId, job: &BTreeSet<UnitId>, program: &Path) -> bool {
+    fn can_be_skipped(
+        &self,
+        test: UnitId,
+        job: &BTreeSet<UnitId>,
+        program: &Path,
+        own_work: &OwnWork<'_>,
+    ) -> bool {
         let units = || job.iter().map(|it| &self.processes.units[*it]);
         // A build tool skips work too.
         if units().any(|unit| unit.is_tainted || unit.tool.is_some()) {
@@ -152,7 +184,7 @@ impl Watcher<'_> {
         let mut uses = units().flat_map(|it| &it.uses).filter(|it| !is_scaffolding(it, program));
         let has_lost_source = uses.any(|used| match used {
             Use::Path(path) => is_lost(path),
-            Use::Listing(dir) => is_lost(dir) || self.changed_entries(dir).any(is_lost),
+            Use::Listing(dir) => is_lost(dir) || own_work.changed_in(dir).any(is_lost),
             _ => false,
         });
         let mut changed = self.changed.keys().chain(&self.changed_below);

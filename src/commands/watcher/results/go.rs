@@ -126,21 +126,6 @@ fn result_in(path: &Path) -> Option<(String, u64)> {
     (entry.time >= expiry.trim().parse().unwrap_or(0)).then_some((package, entry.time / 1000))
 }
 
-/// The test program that a child of go runs or links, and whether it links it. With `-exec` or
-/// `-toolexec`, the command line starts with another program.
-pub(in crate::commands::watcher) fn test_program(line: &[String]) -> Option<(&Path, bool)> {
-    line.windows(3)
-        .find_map(|words| {
-            let output = Path::new(&words[2]);
-            let is_link = words[0].ends_with("/link") && words[1] == "-o";
-            (is_link && output.extension()? == "test").then_some((output, true))
-        })
-        .or_else(|| {
-            let run = line.windows(2).find(|words| words[1].starts_with("-test.testlogfile="))?;
-            Some((Path::new(&run[0]), false))
-        })
-}
-
 /// Whether go may have given this name to the test program of a package.
 pub(in crate::commands::watcher) fn is_test_of(program: &Path, package: &str) -> bool {
     // It leaves out the version of `example.org/app/v2`.
