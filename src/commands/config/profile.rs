@@ -14,6 +14,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
+use super::built_in::BUILT_IN;
 use super::part::PartRule;
 use super::patterns::any_matches;
 use super::signatures;
@@ -404,12 +405,20 @@ impl Profile {
         while let [arg, rest @ ..] = args {
             let is_number = arg.bytes().all(|byte| byte.is_ascii_digit());
             args = match rest {
-                [_, rest @ ..] if self.value_options.contains(arg) => rest,
+                [_, rest @ ..] if self.takes_value(arg) => rest,
                 _ if arg.starts_with(['-', '+']) || arg.contains('=') || is_number => rest,
                 _ => break,
             };
         }
         args
+    }
+
+    /// Whether the next argument is the value of this one, which may be a bundle such as `-sC`.
+    fn takes_value(&self, arg: &str) -> bool {
+        let letters = arg.strip_prefix('-').unwrap_or_default();
+        let last = letters.trim_start_matches(|letter| self.bundled_options.contains(letter));
+        let is_last = |option: &str| last.len() == 1 && option.strip_prefix('-') == Some(last);
+        self.value_options.iter().any(|option| option == arg || is_last(option))
     }
 
     /// The argument or the part of a variable that forbids a replay.
@@ -502,46 +511,6 @@ fn file_name(path: &str) -> &str {
 static PARSED: LazyLock<Vec<Profile>> = LazyLock::new(|| {
     BUILT_IN.iter().map(|text| toml::from_str(text).expect("a test parses them")).collect()
 });
-
-const BUILT_IN: &[&str] = &[
-    include_str!("../profiles/system.toml"),
-    include_str!("../profiles/bash.toml"),
-    include_str!("../profiles/binutils.toml"),
-    include_str!("../profiles/cc.toml"),
-    include_str!("../profiles/cmake.toml"),
-    include_str!("../profiles/compilers.toml"),
-    include_str!("../profiles/coverage.toml"),
-    include_str!("../profiles/ctest.toml"),
-    include_str!("../profiles/eslint.toml"),
-    include_str!("../profiles/evalmesh.toml"),
-    include_str!("../profiles/git.toml"),
-    include_str!("../profiles/go.toml"),
-    include_str!("../profiles/gofmt.toml"),
-    include_str!("../profiles/jest.toml"),
-    include_str!("../profiles/js-tests.toml"),
-    include_str!("../profiles/just.toml"),
-    include_str!("../profiles/jvm.toml"),
-    include_str!("../profiles/launchers.toml"),
-    include_str!("../profiles/linters.toml"),
-    include_str!("../profiles/make.toml"),
-    include_str!("../profiles/maven.toml"),
-    include_str!("../profiles/meson.toml"),
-    include_str!("../profiles/nextest.toml"),
-    include_str!("../profiles/ninja.toml"),
-    include_str!("../profiles/node.toml"),
-    include_str!("../profiles/npm.toml"),
-    include_str!("../profiles/pnpm.toml"),
-    include_str!("../profiles/poetry.toml"),
-    include_str!("../profiles/pytest.toml"),
-    include_str!("../profiles/python.toml"),
-    include_str!("../profiles/python-tests.toml"),
-    include_str!("../profiles/ruff.toml"),
-    include_str!("../profiles/rust.toml"),
-    include_str!("../profiles/rustc.toml"),
-    include_str!("../profiles/tox.toml"),
-    include_str!("../profiles/tsc.toml"),
-    include_str!("../profiles/uv.toml"),
-];
 
 #[cfg(test)]
 mod tests {

@@ -90,6 +90,14 @@ fn is_assigned(name: &str, code: &[u8], is_wanted: impl Fn(&str) -> bool) -> boo
     values.any(|value| variables::words(value).any(&is_wanted))
 }
 
+/// Whether code asks the processor for its features, which takes no system call.
+pub(super) fn asks_processor(code: &[u8]) -> bool {
+    ["cpuid", "__builtin_cpu_", "_feature_detected!", "_source_runs", "_SOURCE_RUNS"]
+        .iter()
+        .any(|word| memmem::find(code, word.as_bytes()).is_some())
+        && !code.contains(&0)
+}
+
 /// Whether code reads the `PATH` for more than to extend it.
 pub(super) fn examines_path(code: &[u8]) -> bool {
     let reads_path = |code: &str| variables::read_in(code).any(|name| name == "PATH");

@@ -13,13 +13,13 @@ use foldhash::fast::RandomState;
 use memchr::memmem;
 
 use super::composed::Composed;
-use super::idioms::{asks_for_folder_name, examines_path, split_makefile};
+use super::idioms::{asks_for_folder_name, asks_processor, examines_path, split_makefile};
 use super::linked;
 use super::secrets::{self, MIN_VALUE_LEN};
 use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::key::input;
 use crate::commands::key::input::{
-    ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind, NAMED_PARENTS,
+    ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind, NAMED_PARENTS, PROCESSOR,
 };
 use crate::commands::key::locations;
 use crate::commands::key::locations::Location;
@@ -145,6 +145,8 @@ pub(crate) fn find(
         if question.cwd.starts_with(&dirs.workspace) || leads_out && !question.is_compiler() {
             for_replay.extend(Location::ALL.map(Input::location));
         }
+        let runs_itself = matches!(question.part_kind(), Some(PartKind::Test | PartKind::Script));
+        for_replay.extend(runs_itself.then(|| Input::new(Kind::Machine, PROCESSOR)));
     }
     found.extend(names.variables.iter().map(|name| Input::new(Kind::Variable, name)));
     found.extend(values_in(question, &produced));
@@ -294,6 +296,7 @@ impl<'a> Names<'a> {
                 found.extend(self.add_own_file(path, &code));
             } else {
                 found.extend(self.add_own_file(path, &text));
+                found.extend(asks_processor(&text).then(|| Input::new(Kind::Machine, PROCESSOR)));
             }
         }
         for (path, text) in &observed.former_texts.texts {

@@ -83,7 +83,19 @@ impl BuiltCaches {
     /// Whether it is further below a locked directory, among the tool's intermediate files. The
     /// directory itself has the results, of other commands too.
     pub(super) fn is_intermediate(&self, path: &Path) -> bool {
-        path.ancestors().nth(2).is_some_and(|dir| self.is_locked(dir))
+        path.ancestors().nth(2).is_some_and(|dir| self.is_locked(dir)) && !self.is_result(path)
+    }
+
+    /// Whether it is where cargo links what it has built, under a name without a hash.
+    fn is_result(&self, path: &Path) -> bool {
+        const HASH_DIGITS: usize = 16;
+        let Some(dir) = path.parent() else { return false };
+        let is_hash = |it: &[u8]| it.len() == HASH_DIGITS && it.iter().all(u8::is_ascii_hexdigit);
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        self.locked_dirs.contains(dir)
+            || dir.ends_with("examples")
+                && dir.parent().is_some_and(|it| self.locked_dirs.contains(it))
+                && !name.split(|byte| b"-.".contains(byte)).any(is_hash)
     }
 }
 
@@ -143,6 +155,10 @@ impl Watcher<'_> {
             self.processes.add_use(|| Use::Missing(path.into()));
         }
 
+        // cargo opens a result that it provides, to compare it with the file that it has built. Of
+        // one that a build script watches, it only asks for the time.
+        let is_watched = !is_read && self.built_caches.is_result(path) && self.stat.is_file(path);
+        let by_tool = by_tool && !is_watched;
         let paths = &mut self.built_caches.paths;
         if !paths.contains_key(path) {
             paths.insert(
@@ -228,7 +244,8 @@ impl Watcher<'_> {
                     input::existence(removed.before),
                 );
             }
-            let only_by_others = looks.by_other && !looks.by_tool;
+            let is_missing = looks.was_absent && caches.is_result(path) && !exists(path);
+            let only_by_others = looks.by_other && (!looks.by_tool || is_missing);
             let is_locked = caches.is_locked(path);
             let counts = if caches.locked_dirs.is_empty() {
                 // The tool has built nothing, perhaps because a dependency is missing there.

@@ -130,9 +130,10 @@ pub(super) fn shares_surroundings(pid: u32) -> bool {
     let is_shared = |entry: &str| {
         read_proc_link(pid, entry).ok() == read_proc_link(std::process::id(), entry).ok()
     };
-    let owner = fs::metadata(format!("/proc/{pid}")).map(|it| it.uid());
+    let owner = fs::metadata(format!("/proc/{pid}")).map(|it| (it.uid(), it.gid()));
+    let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     ["root", "ns/mnt", "ns/net", "ns/user", "ns/uts"].into_iter().all(is_shared)
-        && owner.is_ok_and(|owner| owner == rustix::process::geteuid().as_raw())
+        && owner.is_ok_and(|owner| owner == own)
 }
 
 /// Whether the resource limits of a process let a stand-in work. They were meant for its program.

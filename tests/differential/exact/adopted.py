@@ -132,3 +132,11 @@ class Adopted(Case):
             self.prepare(later)
             self.passes("make")
             self.assertFalse(self.is_green("make"), (before, after))
+
+    @needs("cc", "root", "setpriv", "x86-64")
+    def test_a_compiler_runs_with_another_group(self):
+        self.checkout({"a.c": "int a;\n", "job": sh('"$@" cc -c a.c')})
+        self.passes("./job")
+        self.prepare("rm a.o")
+        self.passes("./job setpriv --regid=65534 --keep-groups")
+        self.assertEqual((self.here / "a.o").stat().st_gid, 65534)

@@ -1,6 +1,7 @@
 """A tool gets a flag or an input whose effect does not show in the files that it reads."""
 
 import re
+import tempfile
 import time
 from pathlib import Path
 
@@ -207,3 +208,28 @@ return write(open(words[2], O_WRONLY | O_CREAT | O_EXCL, 0644), "exported", 8) !
         self.passes("./job")
         self.write({"job": sh(f"{line} a.rs")})
         self.assertEqual(self.passes("./job").stdout, "")
+
+    @needs("make")
+    def test_the_value_of_a_bundled_option_is_no_goal(self):
+        left = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp")) + "/product"
+        self.checkout({"tests/Makefile": f"all:\n\techo > {left}\n"})
+        for _ in range(3):
+            self.passes("make -sC tests")
+            self.prepare(f"rm {left}")
+
+    @needs("make")
+    def test_make_is_told_that_a_file_is_new(self):
+        self.checkout({"Makefile": "out: title\n\tcp title out\n"})
+        self.assertIn("runs each time", self.passes("make -W title").stderr)
+
+    @needs("root", "x86-64", "unshare", "cc")
+    def test_a_program_asks_the_processor_itself(self):
+        probe = 'int main(void) { return !__builtin_cpu_supports("sse2"); }\n'
+        self.checkout({"probe.c": probe, "job": sh("cc probe.c -o probe", "./probe")})
+        self.passes("./job")
+        ours = Path("/proc/cpuinfo").read_text()
+        theirs = re.sub(r"(?m)^(model name\s*:).*", r"\1 Other", ours)
+        for text, is_replayed in [(ours, True), (theirs, False)]:
+            write(self.base, {"cpuinfo": text})
+            done = self.passes("./job", under=with_mount(self.base / "cpuinfo", "/proc/cpuinfo"))
+            self.assertEqual(done.is_replayed, is_replayed, done)

@@ -211,3 +211,34 @@ std::env::var("BUILD_ID").unwrap(); }"""
         self.assert_is_shared("cargo check")
         self.passes("cargo clean")
         self.assertIn("Removed 0 files", self.passes("cargo clean").stderr)
+
+    @needs("cargo")
+    def test_a_source_includes_an_example_of_another_build(self):
+        test = 'assert!(include_bytes!("../target/debug/examples/a").windows(4).any(|w| w == W))'
+        self.checkout(crate({
+            "examples/a.rs": 'fn main() { println!("qzx1") }\n',
+            "src/lib.rs": f'#[test] fn t() {{ const W: &[u8] = b"qzx1"; {test} }}\n',
+        }))
+        self.passes("cargo build -q --example a")
+        self.passes("cargo test -q --lib")
+        self.write({"examples/a.rs": 'fn main() { println!("qzx2") }\n'})
+        self.passes("cargo build -q --example a")
+        self.assert_fails_as_bare("cargo test -q --lib")
+
+    @needs("cargo")
+    def test_a_build_script_watches_the_program_that_a_test_starts(self):
+        status = 'std::process::Command::new("target/debug/helper").status().unwrap()'
+        self.checkout(crate({
+            "build.rs": 'fn main() { println!("cargo:rerun-if-changed=target/debug/helper") }\n',
+            "src/lib.rs": f"#[test] fn t() {{ assert!({status}.success()) }}\n",
+            "helper/Cargo.toml": '[package]\nname = "helper"\n[workspace]\n',
+            "helper/src/main.rs": "fn main() {}\n",
+        }))
+        build = "cargo build -q --manifest-path helper/Cargo.toml --target-dir target"
+        self.passes(build)
+        self.passes("cargo test -q")
+        self.write({"src/lib.rs": self.read("src/lib.rs") + "// edited\n"})
+        self.passes("cargo test -q")
+        self.write({"helper/src/main.rs": "fn main() { panic!() }\n"})
+        self.passes(build)
+        self.assert_fails_as_bare("cargo test -q")
