@@ -16,7 +16,7 @@ pub(crate) struct PartRule {
     pub(crate) children: Vec<String>,
     /// Arguments of which it must have one, if there are any.
     pub(crate) with: Vec<String>,
-    /// Arguments with which it is no part.
+    /// Arguments with which it is no part, and names of programs that are no `children`.
     pub(crate) unless: Vec<String>,
     /// Why these programs, and the compilers and tests that they start, are never parts.
     pub(crate) never: Option<String>,
@@ -164,6 +164,9 @@ impl PartRule {
 
     /// Whether a program is one of `children`.
     pub(crate) fn is_child(&self, program: &Path) -> bool {
+        if any_matches(&self.unless, program.file_name().unwrap_or_default().as_encoded_bytes()) {
+            return false;
+        }
         self.children.iter().any(|pattern| {
             let mut names = program.iter().rev().map(std::ffi::OsStr::as_encoded_bytes);
             pattern

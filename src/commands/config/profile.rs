@@ -437,18 +437,28 @@ impl Profile {
                 // The first bundle in `MAKEFLAGS` has no dash.
                 let value = value.to_string_lossy();
                 let is_bundle = !self.bundled_options.is_empty() && !value.starts_with('-');
-                self.always_runs_in(&[if is_bundle { "-" } else { "" }, &value].concat())
+                // Assignments follow there, whose values may be options of a compiler.
+                let options = value.split_once("-- ").filter(|_| self.has_goals);
+                let options = options.map_or(&*value, |(options, _)| options);
+                self.always_runs_in(&[if is_bundle { "-" } else { "" }, options].concat())
             })
         })
     }
 
     fn always_runs_among(&self, args: &[String]) -> Option<String> {
+        let is_bundled = |letter: &char| self.bundled_options.contains(*letter);
         let bundles = args.iter().filter_map(|arg| arg.strip_prefix('-'));
-        // The rest of a bundle is the value of its last option.
-        let letters =
-            bundles.flat_map(|it| it.chars().take_while(|c| self.bundled_options.contains(*c)));
+        // The first other letter takes the rest of the bundle as its value.
+        let letters = bundles
+            .filter(|_| !self.bundled_options.is_empty())
+            .flat_map(|it| it.chars().take(it.chars().take_while(is_bundled).count() + 1));
         let unbundled: Vec<_> = letters.map(|letter| format!("-{letter}")).collect();
-        find_option(&self.always_runs, args).or_else(|| find_option(&self.always_runs, &unbundled))
+        let is_for_others = |arg: &&String| {
+            let name = arg.split_once('=').map(|it| it.0).filter(|it| !it.starts_with('-'));
+            self.has_goals && name.is_some_and(|it| !any_matches(&self.option_variables, it))
+        };
+        let own: Vec<_> = args.iter().filter(|arg| !is_for_others(arg)).cloned().collect();
+        find_option(&self.always_runs, &own).or_else(|| find_option(&self.always_runs, &unbundled))
     }
 
     /// The argument in the text of a variable or settings entry that forbids a replay.

@@ -140,3 +140,14 @@ class Adopted(Case):
         self.prepare("rm a.o")
         self.passes("./job setpriv --regid=65534 --keep-groups")
         self.assertEqual((self.here / "a.o").stat().st_gid, 65534)
+
+    @needs("make")
+    def test_another_goal_has_made_an_entry_that_a_job_lists(self):
+        self.checkout({".gitignore": "out\n", "gen/a": "", "Makefile": """test: out\n\tcat out
+out: title\n\tcat title > out; ls gen >> out\nextras:\n\techo > gen/b\n"""})
+        self.passes("make extras out")
+        self.passes("make")
+        self.assertTrue(self.is_green("make"))
+        self.prepare("rm gen/b")
+        self.passes("make")
+        self.assertFalse(self.is_green("make"))

@@ -220,7 +220,15 @@ return write(open(words[2], O_WRONLY | O_CREAT | O_EXCL, 0644), "exported", 8) !
     @needs("make")
     def test_make_is_told_that_a_file_is_new(self):
         self.checkout({"Makefile": "out: title\n\tcp title out\n"})
-        self.assertIn("runs each time", self.passes("make -W title").stderr)
+        for options in ["-W title", "-Wtitle", "-sW title", "--what title"]:
+            self.assertIn("runs each time", self.passes(f"make {options}").stderr, options)
+
+    @needs("make")
+    def test_an_option_of_the_compiler_is_not_taken_for_one_of_make(self):
+        self.checkout({"Makefile": "all:\n\t$(MAKE) inner\ninner:\n\tcat title\n"})
+        for flags in ["-W", "'-Wall -W -B /usr'"]:
+            outcomes = [self.passes(f"make CFLAGS={flags}") for _ in range(2)]
+            self.assertTrue(outcomes[-1].is_replayed, outcomes)
 
     @needs("root", "x86-64", "unshare", "cc")
     def test_a_program_asks_the_processor_itself(self):

@@ -282,7 +282,9 @@ class RuffResults(Case):
             self.prepare("rm -f helper.py")
             self.passes("ruff check")
             self.write({"helper.py": ""})
-            self.assertIn("I001", self.observed("ruff check").stdout)
+            done = self.observed("ruff check")
+            self.assertIn("I001", done.stdout)
+            self.assertNotIn("changed while", done.stderr)
 
     @needs("make")
     def test_an_earlier_job_has_warmed_the_cache(self):

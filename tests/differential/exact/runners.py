@@ -341,6 +341,16 @@ assert_eq!(std::fs::read_dir("target/plugins").unwrap().count(), 1) }\n"""}))
         outcomes = [self.passes("meson test -C build --repeat 2") for _ in range(3)]
         self.assertFalse(outcomes[-1].is_replayed)
 
+    @needs("meson", "ninja", "cc", "x86-64")
+    def test_a_build_of_meson_has_parts(self):
+        self.checkout({"meson.build": "project('a', 'c')\nexecutable('a', 'a.c')\n",
+                       "a.c": "int main() {}\n", "job": sh("cat title; cd build; meson compile")})
+        self.passes("meson setup build")
+        self.passes("./job")
+        self.prepare("rm build/a build/a.p/*.o")
+        self.retitle()
+        self.assertGreater(self.passes("./job").cached_parts, 0)
+
     def check_report(self, report, command, **variables):
         """`./check` is a check that writes `report`."""
         settings = 'checks = ["./check"]\n'
@@ -353,6 +363,11 @@ assert_eq!(std::fs::read_dir("target/plugins").unwrap().count(), 1) }\n"""}))
         build = self.base / "home/.cache/build"
         build.mkdir(parents=True)
         self.check_report(f"{build}/report", f"./check {build}", HOME=f"{self.base}/home")
+
+    def test_a_variable_names_a_report_in_the_home_cache(self):
+        report = self.base / "home/.cache/report"
+        report.parent.mkdir(parents=True)
+        self.check_report(report, "./check", HOME=f"{self.base}/home", OPTIONS=f"--xml={report}")
 
     def test_a_variable_has_the_pattern_of_a_report(self):
         folder = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp"))

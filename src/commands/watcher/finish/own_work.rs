@@ -77,7 +77,7 @@ impl<'w> OwnWork<'w> {
     }
 
     /// The same for a job of make or ninja, whose files are sources already: its directories and
-    /// the entries that it has listed. What its own build makes comes alike in a clean build.
+    /// the entries that it has listed. What its own build makes later is taken not to matter.
     pub(super) fn places_of(&self, job: UnitId) -> Option<Inputs> {
         let (watcher, processes) = (self.watcher, &self.watcher.processes);
         let mut found = Vec::new();
@@ -88,7 +88,15 @@ impl<'w> OwnWork<'w> {
                 _ => {}
             }
         }
-        found.retain(|it| watcher.rules.is_restored(it) && processes.is_changed_outside(it, job));
+        let was_there = |path: &Path| {
+            !processes.is_ever_changed_within(path, job)
+                && !processes.is_changed_since(path, job)
+                && exists(path)
+        };
+        found.retain(|it| {
+            watcher.rules.is_restored(it)
+                && (processes.is_changed_outside(it, job) || was_there(it))
+        });
         let was_other = |path: &&Path| {
             processes.is_changed_since(path, job) && (watcher.is_new(path) || !exists(path))
         };

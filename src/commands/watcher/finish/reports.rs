@@ -57,11 +57,12 @@ impl Watcher<'_> {
                 Place::Existing(path) => {
                     !self.rules.is_temporary_root(path)
                         && question.dirs.home.as_ref() != Some(path)
-                        && (!self.rules.is_download(path) || path.is_file())
+                        && !self.rules.is_download(path)
                 }
                 Place::Beginning(_) => true,
             };
-            asks && self.rules.kind(place.path()) == PathKind::Temporary
+            let is_cached_file = self.rules.is_download(place.path()) && place.path().is_file();
+            asks && self.rules.kind(place.path()) == PathKind::Temporary || is_cached_file
         });
         let args = question.argv.iter().chain(&self.args_of_runners);
         places.extend(args.flat_map(|arg| self.places_in(arg)));

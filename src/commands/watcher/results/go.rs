@@ -129,7 +129,8 @@ fn result_in(path: &Path) -> Option<(String, u64)> {
 /// Whether go may have given this name to the test program of a package.
 pub(in crate::commands::watcher) fn is_test_of(program: &Path, package: &str) -> bool {
     // It leaves out the version of `example.org/app/v2`.
-    let mut names = package.rsplit('/').take(2);
+    let has_version = package.rsplit_once("/v").is_some_and(|it| it.1.parse::<u32>().is_ok());
+    let mut names = package.rsplit('/').take(if has_version { 2 } else { 1 });
     names.any(|name| program.ends_with(format!("{name}.test")))
 }
 
@@ -179,7 +180,7 @@ mod tests {
     #[test]
     fn a_test_program_is_named_after_its_package() {
         let program = Path::new("/tmp/go-build1/b001/app.test");
-        let packages = ["app", "example.org/app", "example.org/app/v2", "example.org/myapp"];
-        assert_eq!(packages.map(|it| is_test_of(program, it)), [true, true, true, false]);
+        let packages = ["app", "example.org/app", "a.org/app/v2", "a.org/myapp", "a.org/app/one"];
+        assert_eq!(packages.map(|it| is_test_of(program, it)), [true, true, true, false, false]);
     }
 }

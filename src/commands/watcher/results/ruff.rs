@@ -59,7 +59,8 @@ impl Watcher<'_> {
                 self.ruff.doubted = Some(path.to_owned());
                 self.processes.taint();
             }
-            return;
+            // What was found at this path a moment ago is gone.
+            return self.stat.begin_access();
         };
         for (source, then) in self.sources_of_result(recipe) {
             self.ruff.found.insert((source.clone(), *then));
