@@ -33,6 +33,7 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Observed;
 use crate::commands::watcher::output::Printed;
 use crate::commands::workspace::git::is_setting;
+use crate::commands::workspace::rules::Rules;
 use crate::memo::state::BaseDirs;
 
 /// Any program may contain a shorter name by chance.
@@ -427,6 +428,7 @@ fn named_outside(
     composed: &mut Composed<'_>,
 ) -> Vec<Input> {
     let (dirs, install_dirs, mut found) = (&question.dirs, question.install_dirs(), Vec::new());
+    let rules = Rules::new(question);
     for path in files {
         let Some(text) = read_searched_text(path) else { continue };
         let pieces = locations::split(&text, dirs);
@@ -438,7 +440,9 @@ fn named_outside(
         }
         if names(Location::Workspace)
             || locations::spells_workspace_from_home(&text, dirs)
-            || is_users_script(path, &text, &install_dirs) && asks_for_folder_name(&text)
+            || is_users_script(path, &text, &install_dirs)
+                && !rules.is_installed(path)
+                && asks_for_folder_name(&text)
         {
             found.push(Input::location(Location::Workspace));
         }

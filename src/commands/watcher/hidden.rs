@@ -31,6 +31,9 @@ impl<'a> Watcher<'a> {
         if args.iter().any(|arg| arg.ends_with("=native") || arg.contains("=native+")) {
             self.track_processor();
         }
+        if skips_lints(program) {
+            self.processes.taint();
+        }
         // `ldconfig -p` prints the whole index.
         if program.path.ends_with("ldconfig") {
             self.track_library(libraries::ALL);
@@ -136,4 +139,14 @@ impl<'a> Watcher<'a> {
     fn track_library(&mut self, name: &str) {
         self.add_other_input(Input::new(Kind::Machine, [libraries::INPUT_PREFIX, name].concat()));
     }
+}
+
+/// Whether it is clippy with `--no-deps` on a member of the workspace that was not asked for. cargo
+/// keeps that result for a later run which does ask for it.
+fn skips_lints(program: &Program) -> bool {
+    let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
+    program.path.ends_with("clippy-driver")
+        && variable("CLIPPY_ARGS").is_some_and(|it| it.to_string_lossy().contains("--no-deps"))
+        && variable("CARGO_PKG_NAME").is_some()
+        && variable("CARGO_PRIMARY_PACKAGE").is_none()
 }

@@ -19,6 +19,7 @@ use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{
     Build, GitUse, Profile, Profiles, Results, find_option, is_check,
 };
+use crate::commands::config::project::Project;
 use crate::commands::key::identity::Identity;
 use crate::commands::key::input::Input;
 use crate::commands::key::question::Question;
@@ -162,6 +163,7 @@ struct LastChange {
 }
 
 pub(super) struct Processes<'a> {
+    project: &'a Project,
     profiles: Profiles<'a>,
     dirs: &'a BaseDirs,
     /// The traits of a process whose parent is not known.
@@ -186,6 +188,7 @@ impl<'a> Processes<'a> {
     pub(super) fn new(question: &'a Question, compiler: Option<&'a PartRule>) -> Self {
         let root = Rc::new(Traits { compiler, ..Traits::default() });
         Self {
+            project: &question.project,
             profiles: question.project.profiles(),
             dirs: &question.dirs,
             all: Vec::new(),
@@ -240,7 +243,8 @@ impl<'a> Processes<'a> {
         if let Some(tool) = &mut self.units[self.current.1].tool
             && let Some(args) = aliases::expanded(tool.profile, settings, &tool.args)
         {
-            tool.env = Arc::new((*tool.env).clone().with_options(&tool.build.job_variables, &args));
+            let env = (*tool.env).clone().with_arguments(&args, self.dirs);
+            tool.env = Arc::new(env.with_options(&tool.build.job_variables, &args));
         }
     }
 
@@ -422,7 +426,8 @@ impl<'a> Processes<'a> {
                 traits.git = traits.git.max(profile.git);
             }
             if let (Some(build), None, true) = (&profile.build, &self.units[unit].tool, is_tool) {
-                let env = Environment::new(&program.env, args, self.dirs);
+                let env = Environment::new(&program.env, args, self.dirs)
+                    .with_own(|name| !self.project.passes(name.as_ref()));
                 let env = Arc::new(env.with_options(&build.job_variables, args));
                 unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));
             }

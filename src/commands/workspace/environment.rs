@@ -15,7 +15,10 @@ use crate::memo::state::BaseDirs;
 const CONFIG: &str = "--config=";
 /// So do the folders that the command has added to the `PATH`. The rest differs between shells.
 const ADDED_PATH: &str = "PATH within the command";
-/// And the other attributes of the process.
+/// The end of the name of a variable that the command has set, and of one in `--config`.
+const WITHIN: &str = " as the command sets it";
+const AS_SETTING: &str = " in --config";
+/// The other attributes of the process count as a variable too.
 const IDENTITY: &str = "the umask, the user, a limit or the sandbox";
 
 /// The hashes of the variables of a build tool's process, with the assignments on its command line.
@@ -28,11 +31,37 @@ impl Environment {
         let path = env.iter().find(|(name, _)| name == "PATH");
         let added = path.and_then(|(_, path)| search_path::current().additions_in(path));
         let env = env.iter().filter_map(|(name, it)| Some((name.to_str()?.to_owned(), it.clone())));
-        let assigned = args.iter().filter_map(|arg| assignment(arg));
-        let files = settings_files(args).map(|file| (format!("{CONFIG}{file}"), OsString::new()));
-        let env = env.chain(files).chain(added.map(|added| (ADDED_PATH.to_owned(), added)));
-        let all = env.chain(assigned.map(|(name, value)| (name.to_owned(), value.into())));
-        Self(all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs))).collect())
+        let all = env.chain(added.map(|added| (ADDED_PATH.to_owned(), added)));
+        let all = all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs)));
+        Self(all.collect()).with_arguments(args, dirs)
+    }
+
+    /// Adds the assignments and the files of settings on a command line.
+    pub(crate) fn with_arguments(mut self, args: &[String], dirs: &BaseDirs) -> Self {
+        let fingerprint = |value: &str| variables::fingerprint(Some(&value.into()), dirs);
+        self.0.extend(settings_files(args).map(|it| (format!("{CONFIG}{it}"), fingerprint(""))));
+        for arg in args {
+            let Some((name, value)) = assignment(arg) else { continue };
+            // make prefers its argument to a variable, and cargo usually does the opposite.
+            let is_cargos = arg.trim_start_matches(CONFIG).starts_with("env.");
+            let key = if is_cargos { format!("{name}{AS_SETTING}") } else { name.to_owned() };
+            self.0.insert(key, fingerprint(value));
+        }
+        self
+    }
+
+    /// Notes the variables that a list would have withheld. The command itself has set them.
+    pub(crate) fn with_own(mut self, is_withheld: impl Fn(&str) -> bool) -> Self {
+        let own = self.0.iter().filter(|(name, _)| !name.contains([' ', '=']) && is_withheld(name));
+        let own: Vec<_> = own.map(|(name, value)| (format!("{name}{WITHIN}"), *value)).collect();
+        self.0.extend(own);
+        self
+    }
+
+    /// The variable behind one of the [`Self::differences`], and whether the command has set it.
+    pub(crate) fn variable_of(difference: &str) -> (&str, bool) {
+        let name = [WITHIN, AS_SETTING].iter().find_map(|end| difference.strip_suffix(end));
+        name.map_or((difference, false), |name| (name, true))
     }
 
     /// Adds the variables that the tool sets for its jobs, each from one of the given options.

@@ -23,6 +23,7 @@ from .results import GoResults, PytestData, RuffResults
 from .runners import Runners
 from .scripts import Scripts
 from .searches import Searches
+from .settings import Settings
 from .sources import Sources
 from .target import Target
 from .times import Times
@@ -35,6 +36,6 @@ from .writers import Writers
 __all__ = [
     "Adopted", "Beside", "Caches", "Directories", "Flags", "Forgiven", "GoResults", "Guests",
     "Hosts", "Kept", "Moments", "Neighbors", "Outside", "OwnWork", "Paths", "Processes",
-    "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Sources", "Target", "Times",
-    "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
+    "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Settings", "Sources", "Target",
+    "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
 ]

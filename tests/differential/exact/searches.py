@@ -222,3 +222,10 @@ caches = [{{ paths = ["{cache}"], last_run = ["failed"] }}]\n"""
         for name in ["app", "worktree"]:
             self.checkout(crate({"src/lib.rs": ""}), name)
             self.assertEqual(self.passes("cargo pkgid").stdout, self.bare("cargo pkgid").stdout)
+
+    def test_an_installed_program_does_not_take_the_name_of_the_checkout(self):
+        write(self.base, {"node_modules/tool/cli": sh('[ "$1" != init ] || basename "$PWD"')})
+        for name, is_replayed in [("a/first", False), ("a/second", True)]:
+            self.checkout({}, name)
+            done = self.passes(f"{self.base}/node_modules/tool/cli")
+            self.assertEqual(done.is_replayed, is_replayed, done)

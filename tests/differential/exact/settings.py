@@ -1,0 +1,44 @@
+"""cargo keeps what an earlier run has built with other settings. A new clone would not."""
+
+from .support import Case, crate, needs, sh
+
+SCRIPT = """fn main() { println!("cargo:rerun-if-changed=build.rs");
+let name: String = "EDOM".chars().rev().collect();
+println!("cargo:rustc-env=SEEN={}", std::env::var(name).unwrap_or_default()) }
+"""
+FILES = {"build.rs": SCRIPT, "src/lib.rs": '#[test] fn t() { assert_eq!(env!("SEEN"), "1") }\n'}
+
+
+class Settings(Case):
+    def check_clone(self, files, earlier, later):
+        self.checkout(files)
+        self.passes(earlier)
+        self.passes(later)
+        self.checkout(files, "second")
+        self.assert_fails_as_bare(later)
+
+    @needs("cargo")
+    def test_an_alias_has_set_a_variable(self):
+        alias = """[alias]\nci = ["test", "--config", "env.MODE='1'"]\n"""
+        self.check_clone(crate(FILES | {".cargo/config.toml": alias}), "cargo ci", "cargo test")
+
+    @needs("cargo")
+    def test_a_variable_has_overridden_an_option(self):
+        command = """cargo test --config 'env.MODE="2"'"""
+        self.check_clone(crate(FILES), f"env MODE=1 {command}", command)
+
+    @needs("cargo")
+    def test_a_script_has_set_a_variable_that_the_list_lacks(self):
+        listed = 'variables = ["PATH", "HOME", "CARGO_*", "RUSTUP_*", "LC_*"]\n'
+        files = crate(FILES | {"evalmesh.toml": listed, "job": sh("MODE=1 cargo test")})
+        self.check_clone(files, "./job", "cargo test")
+
+    @needs("cargo", "cargo-clippy")
+    def test_clippy_has_skipped_a_member(self):
+        files = crate({
+            "src/lib.rs": "",
+            "b/Cargo.toml": '[package]\nname = "b"\nedition = "2021"\n',
+            "b/src/lib.rs": "pub fn f() -> u8 { return 1; }\n",
+        }, '[dependencies]\nb = { path = "b" }\n')
+        line = "cargo clippy {} --no-deps -- -Dwarnings"
+        self.check_clone(files, line.format("-p app"), line.format("--workspace"))
