@@ -372,3 +372,12 @@ assert_eq!(std::fs::read_dir("target/plugins").unwrap().count(), 1) }\n"""}))
     def test_a_variable_has_the_pattern_of_a_report(self):
         folder = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp"))
         self.check_report(f"{folder}/app-1.raw", "./check", PROFILE=f"{folder}/app-%p.raw")
+
+    def test_a_runner_is_a_temporary_script(self):
+        script = 'dir=$(mktemp -d -p "$SCRATCH"); cp stand-in "$dir/ruff"; "$dir/ruff"'
+        scratch = self.enterContext(tempfile.TemporaryDirectory(dir="/tmp"))
+        self.checkout({"evalmesh.toml": 'checks = ["./check"]\n', "stand-in": sh("true"),
+                       "check": sh(f"SCRATCH={scratch}", script)})
+        self.passes("./check")
+        self.prepare(f"rm -r {scratch}/*")
+        self.assertTrue(self.passes("./check").is_replayed)

@@ -74,7 +74,9 @@ impl Watcher<'_> {
         let traits = self.processes.traits();
         if traits.is_runner() || traits.profiles.iter().any(|it| it.name().starts_with("evalmesh"))
         {
-            let args = program.args.iter().skip(1).filter_map(|arg| arg.to_str());
+            // A script is an argument of its interpreter, and yarn leaves one in `/tmp`.
+            let args = program.args.iter().skip(1).filter(|arg| **arg != program.path);
+            let args = args.filter_map(|arg| arg.to_str());
             self.args_of_runners.extend(args.filter(|it| it.contains('/')).map(str::to_owned));
         }
     }
