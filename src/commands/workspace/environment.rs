@@ -58,12 +58,6 @@ impl Environment {
         self
     }
 
-    /// The variable behind one of the [`Self::differences`], and whether the command has set it.
-    pub(crate) fn variable_of(difference: &str) -> (&str, bool) {
-        let name = [WITHIN, AS_SETTING].iter().find_map(|end| difference.strip_suffix(end));
-        name.map_or((difference, false), |name| (name, true))
-    }
-
     /// Adds the variables that the tool sets for its jobs, each from one of the given options.
     pub(crate) fn with_options(
         mut self,
@@ -107,6 +101,18 @@ impl Environment {
     /// Whether one of the [`Self::differences`] is no variable, and so is never harmless.
     pub(crate) fn is_setting(name: &str) -> bool {
         name == ADDED_PATH || name.starts_with(CONFIG)
+    }
+
+    /// The [`Self::differences`], each with whether one of the two commands has set that variable.
+    pub(crate) fn changes<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a str, bool)> {
+        let is_own = move |name: &str| {
+            [self, other].iter().any(|it| it.0.contains_key(&format!("{name}{WITHIN}")))
+        };
+        // That mark alone differs once the project has got its list.
+        let names = self.differences(other).filter(|name| !name.ends_with(WITHIN));
+        names.map(move |name| {
+            name.strip_suffix(AS_SETTING).map_or((name, is_own(name)), |it| (it, true))
+        })
     }
 
     /// The names of the variables that only one of the two has, or that have other values.
@@ -153,6 +159,15 @@ mod tests {
             let values: Vec<_> = values_of("-j", &args).chain(values_of("--jobs", &args)).collect();
             assert_eq!(values, ["2"], "{line}");
         }
+    }
+
+    #[test]
+    fn a_variable_that_the_command_has_set_changes_only_with_its_value() {
+        let set = Environment(BTreeMap::from([("MODE".to_owned(), Digest::of(b"1"))]));
+        let (marked, unset) = (set.clone().with_own(|_| true), Environment::default());
+        assert_eq!(set.changes(&marked).count(), 0);
+        assert_eq!(marked.changes(&unset).collect::<Vec<_>>(), [("MODE", true)]);
+        assert_eq!(set.changes(&unset).collect::<Vec<_>>(), [("MODE", false)]);
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl<'a> Settings<'a> {
         (recipes, recipe): (&Recipes, u32),
         [then, now]: [&'a Environment; 2],
     ) -> Option<&'a str> {
-        let changed: Vec<_> = then.differences(now).map(Environment::variable_of).collect();
+        let changed: Vec<_> = then.changes(now).collect();
         let made_by = recipes.recipes.get(recipe as usize).filter(|_| !changed.is_empty())?;
         if made_by.runs_own_code {
             self.suspects.extend(changed.iter().map(|(name, _)| (*name, file)));
