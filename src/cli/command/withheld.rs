@@ -31,7 +31,7 @@ pub(super) fn note_after(outcome: &Outcome, question: &Question, data_dir: &Path
     note_withheld(&for_tools);
     let Some((list, mut others)) = question.unlisted_and_not_ambient() else { return };
     others.retain(|name| !for_tools.contains(name));
-    let news = take_news(&data_dir.join(TOLD), &list.to_string(), others).unwrap_or_default();
+    let news = take_news(&data_dir.join(TOLD), &list.to_string(), others);
     if !news.is_empty() {
         let names = one_line(&news.join(", "));
         note!("evalmesh: said once: evalmesh.toml keeps these variables from commands: {names}");
@@ -39,15 +39,21 @@ pub(super) fn note_after(outcome: &Outcome, question: &Question, data_dir: &Path
 }
 
 /// Returns the names that the file `list` in `dir` lacks, and adds them to it.
-fn take_news(dir: &Path, list: &str, mut names: Vec<String>) -> io::Result<Vec<String>> {
+fn take_news(dir: &Path, list: &str, mut names: Vec<String>) -> Vec<String> {
     let told = fs::read_to_string(dir.join(list)).unwrap_or_default();
     names.retain(|name| !told.split('\0').any(|it| it == name));
-    if !names.is_empty() {
-        fs::create_dir_all(dir)?;
-        let mut file = OpenOptions::new().create(true).append(true).open(dir.join(list))?;
-        file.write_all((names.join("\0") + "\0").as_bytes())?;
+    if !names.is_empty()
+        && let Err(error) = remember(dir, list, &names)
+    {
+        tracing::debug!(%error, "the withheld variables will be named again");
     }
-    Ok(names)
+    names
+}
+
+fn remember(dir: &Path, list: &str, names: &[String]) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    let mut file = OpenOptions::new().create(true).append(true).open(dir.join(list))?;
+    file.write_all((names.join("\0") + "\0").as_bytes())
 }
 
 #[cfg(test)]
@@ -59,11 +65,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let news = |list, names: &str| {
             let names = names.split(' ').map(str::to_owned).collect();
-            take_news(&dir.path().join(TOLD), list, names).unwrap().join(" ")
+            take_news(&dir.path().join(TOLD), list, names).join(" ")
         };
         assert_eq!(news("one", "AB C"), "AB C");
         assert_eq!(news("one", "A AB C"), "A");
         assert_eq!(news("one", "A C"), "");
         assert_eq!(news("two", "A C"), "A C");
+
+        fs::create_dir(dir.path().join(TOLD).join("unwritable")).unwrap();
+        assert_eq!([news("unwritable", "A"), news("unwritable", "A")], ["A", "A"]);
     }
 }
