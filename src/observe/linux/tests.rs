@@ -359,6 +359,8 @@ fn standard_input_is_noticed_when_it_is_read() {
     to.write_all(b"typed\n").unwrap();
     assert_untracked(&run("exec 3< /dev/stdin; read a <&3"), &[Untracked::StandardInput]);
     drop(to);
+    // A process that another test has just forked holds a copy of the writer for a moment.
+    assert_eq!(io::read_to_string(&from).unwrap(), "", "this waits for the last writer");
     assert_untracked(&run("cat"), &[]);
 }
 
