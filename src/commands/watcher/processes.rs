@@ -166,6 +166,8 @@ pub(super) struct Processes<'a> {
     project: &'a Project,
     profiles: Profiles<'a>,
     dirs: &'a BaseDirs,
+    /// The variables that the command was given.
+    env: &'a [(OsString, OsString)],
     /// The traits of a process whose parent is not known.
     root: Rc<Traits<'a>>,
     /// By the number under which the observer announced each process.
@@ -191,6 +193,7 @@ impl<'a> Processes<'a> {
             project: &question.project,
             profiles: question.project.profiles(),
             dirs: &question.dirs,
+            env: &question.env,
             all: Vec::new(),
             current: (Rc::clone(&root), ROOT),
             root,
@@ -426,9 +429,7 @@ impl<'a> Processes<'a> {
                 traits.git = traits.git.max(profile.git);
             }
             if let (Some(build), None, true) = (&profile.build, &self.units[unit].tool, is_tool) {
-                let env = Environment::new(&program.env, args, self.dirs)
-                    .with_own(|name| !self.project.passes(name.as_ref()));
-                let env = Arc::new(env.with_options(&build.job_variables, args));
+                let env = Arc::new(self.environment_of_tool(program, args, build));
                 unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));
             }
             traits.results = traits.results.or(profile.results);
@@ -439,6 +440,13 @@ impl<'a> Processes<'a> {
             traits.go_env = Some(Arc::new(env.with_identity(Identity::of_child(program.pid))));
         }
         (Rc::new(traits), unit)
+    }
+
+    fn environment_of_tool(&self, tool: &Program, args: &[String], build: &Build) -> Environment {
+        let given = Environment::new(self.env, &[], self.dirs);
+        Environment::new(&tool.env, args, self.dirs)
+            .with_own(&given, |name| !self.project.passes(name.as_ref()))
+            .with_options(&build.job_variables, args)
     }
 
     /// The profiles that apply to a program, each with the arguments that are meant for it.

@@ -50,9 +50,13 @@ impl Environment {
         self
     }
 
-    /// Notes the variables that a list would have withheld. The command itself has set them.
-    pub(crate) fn with_own(mut self, is_withheld: impl Fn(&str) -> bool) -> Self {
-        let own = self.0.iter().filter(|(name, _)| !name.contains([' ', '=']) && is_withheld(name));
+    /// Notes the variables that the command itself has set: those that it was not `given`, and
+    /// those that a list would have withheld. A later list excuses only the others.
+    pub(crate) fn with_own(mut self, given: &Self, is_withheld: impl Fn(&str) -> bool) -> Self {
+        let is_own = |(name, value): &(&String, &Digest)| {
+            !name.contains([' ', '=']) && (given.0.get(*name) != Some(value) || is_withheld(name))
+        };
+        let own = self.0.iter().filter(is_own);
         let own: Vec<_> = own.map(|(name, value)| (format!("{name}{WITHIN}"), *value)).collect();
         self.0.extend(own);
         self
@@ -98,9 +102,10 @@ impl Environment {
         self.differences(other).all(|name| variables::SHELL_VARIABLES.contains(&name))
     }
 
-    /// Whether one of the [`Self::differences`] is no variable, and so is never harmless.
+    /// Whether one of the [`Self::differences`] is no variable, and so is never harmless. A name
+    /// with a dot is a key, as in `--config build.rustc=..`.
     pub(crate) fn is_setting(name: &str) -> bool {
-        name == ADDED_PATH || name.starts_with(CONFIG)
+        name == ADDED_PATH || name.starts_with(CONFIG) || name.contains('.')
     }
 
     /// The [`Self::differences`], each with whether one of the two commands has set that variable.
@@ -108,7 +113,7 @@ impl Environment {
         let is_own = move |name: &str| {
             [self, other].iter().any(|it| it.0.contains_key(&format!("{name}{WITHIN}")))
         };
-        // That mark alone differs once the project has got its list.
+        // That mark alone differs if the variable has come in another way.
         let names = self.differences(other).filter(|name| !name.ends_with(WITHIN));
         names.map(move |name| {
             name.strip_suffix(AS_SETTING).map_or((name, is_own(name)), |it| (it, true))
@@ -164,7 +169,10 @@ mod tests {
     #[test]
     fn a_variable_that_the_command_has_set_changes_only_with_its_value() {
         let set = Environment(BTreeMap::from([("MODE".to_owned(), Digest::of(b"1"))]));
-        let (marked, unset) = (set.clone().with_own(|_| true), Environment::default());
+        let unset = Environment::default();
+        let marked = set.clone().with_own(&unset, |_| false);
+        assert_eq!(set.clone().with_own(&set, |_| true), marked);
+        assert_eq!(set.clone().with_own(&set, |_| false), set);
         assert_eq!(set.changes(&marked).count(), 0);
         assert_eq!(marked.changes(&unset).collect::<Vec<_>>(), [("MODE", true)]);
         assert_eq!(set.changes(&unset).collect::<Vec<_>>(), [("MODE", false)]);

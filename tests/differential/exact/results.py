@@ -50,6 +50,32 @@ class GoResults(Case):
         files = {"go.mod": "module example.org/app\ngo 1.19\n", "data": "good\n", "title": ""}
         self.checkout(files | go_package("one", script) | go_package("two", "true"), name)
 
+    @needs("go")
+    def test_results_are_dropped_each_time_that_is_asked_for(self):
+        self.module("true")
+        self.env["GOCACHE"] = str(self.base / "cache")
+        self.prepare("go list ./...")
+        for _ in range(3):
+            self.assertFalse(self.passes("go clean -testcache").is_replayed)
+
+    @needs("go")
+    def test_a_workspace_is_not_begun_twice(self):
+        self.module("true")
+        self.passes("go work init")
+        self.passes("go work use .")
+        self.assert_fails_as_bare("go work init")
+
+    @needs("go", "make")
+    def test_a_program_of_a_worktree_is_not_restored_in_a_clone(self):
+        self.module("true")
+        makefile = "check:\n\tgo build -trimpath -o app\n"
+        self.write({"Makefile": makefile, "main.go": "package main\nfunc main() {}\n"})
+        self.prepare("""git add . && git -c user.name=a -c user.email=a@example.org commit -qm a
+            git clone -q . ../clone && git worktree add -q ../tree""")
+        self.passes("make -s check", under="env -C ../tree")
+        self.passes("make -s check", under="env -C ../clone")
+        self.assertIn("vcs.revision", self.bare("go version -m ../clone/app").stdout)
+
     def edit_other_package(self):
         self.write(go_package("two", "true; true"))
 

@@ -1,6 +1,8 @@
 """cargo keeps what an earlier run has built with other settings. A new clone would not."""
 
-from .support import Case, crate, needs, sh
+import shutil
+
+from .support import Case, crate, needs, sh, write
 
 SCRIPT = """fn main() { println!("cargo:rerun-if-changed=build.rs");
 let name: String = "EDOM".chars().rev().collect();
@@ -32,6 +34,44 @@ class Settings(Case):
         listed = 'variables = ["PATH", "HOME", "CARGO_*", "RUSTUP_*", "LC_*"]\n'
         files = crate(FILES | {"evalmesh.toml": listed, "job": sh("MODE=1 cargo test")})
         self.check_clone(files, "./job", "cargo test")
+
+    @needs("cargo")
+    def test_a_script_has_set_a_variable_before_there_was_a_list(self):
+        files = crate(FILES | {"job": sh("MODE=1 cargo test")})
+        listed = {"evalmesh.toml": 'variables = ["PATH", "HOME", "CARGO_*", "RUSTUP_*", "LC_*"]\n'}
+        self.checkout(files)
+        self.passes("./job")
+        self.write(listed)
+        self.passes("cargo test")
+        self.checkout(files | listed, "second")
+        self.assert_fails_as_bare("cargo test")
+
+    def check_strict_compiler(self, options="", **variables):
+        rustc = shutil.which("rustc")
+        strict = {"bin/rustc": sh(f'exec {rustc} "$@" -Dwarnings'), "wrap": sh('"$@" -Dwarnings')}
+        write(self.base, strict)
+        files, command = crate({"src/lib.rs": "fn unused() {}\n"}), f"cargo check {options}"
+        self.checkout(files)
+        self.passes("cargo check")
+        self.passes(command, **variables)
+        self.checkout(files, "second")
+        self.assert_fails_as_bare(command, **variables)
+
+    @needs("cargo")
+    def test_a_variable_names_another_compiler(self):
+        self.check_strict_compiler(RUSTC=f"{self.base}/bin/rustc")
+
+    @needs("cargo")
+    def test_a_variable_names_a_wrapper(self):
+        self.check_strict_compiler(CARGO_BUILD_RUSTC_WRAPPER=f"{self.base}/wrap")
+
+    @needs("cargo")
+    def test_an_option_names_a_wrapper(self):
+        self.check_strict_compiler(f"""--config 'build.rustc-wrapper="{self.base}/wrap"'""")
+
+    @needs("cargo")
+    def test_the_path_leads_to_another_compiler(self):
+        self.check_strict_compiler(PATH=f"{self.base}/bin:{self.env['PATH']}")
 
     @needs("cargo", "cargo-clippy")
     def test_clippy_has_skipped_a_member(self):

@@ -205,8 +205,11 @@ impl Watcher<'_> {
                 // files with such names, it only asks for the times.
                 let counts =
                     |path: &Path| tool.is_setting(path) && (self.was_read(path) || !exists(path));
-                let settings =
-                    outer.uses.iter().filter(|it| matches!(it, Use::Path(it) if counts(it)));
+                // Nor does it track where it has found the programs for its jobs.
+                let settings = outer.uses.iter().filter(|used| match used {
+                    Use::Path(path) => counts(path),
+                    used => matches!(used, Use::Program(_)),
+                });
                 sources.extend(settings.filter_map(|used| self.source(used, None, listings)));
                 break;
             }
