@@ -10,7 +10,7 @@ use memchr::memmem;
 
 use crate::memo::contents::Stamp;
 
-const CHUNK_BYTES: u64 = 256 * 1024;
+const CHUNK_BYTES: u64 = 64 * 1024;
 /// Limit on the results that are remembered. A build starts the same few tools again and again.
 const MAX_REMEMBERED: usize = 1000;
 

@@ -182,10 +182,12 @@ pub(crate) fn has_embedded_workspace(piece: &[u8], dirs: &BaseDirs) -> bool {
 pub(crate) fn is_named_after_workspace(path: &Path, dirs: &BaseDirs) -> bool {
     let [text, workspace] = [path, &dirs.workspace].map(|it| it.as_os_str().as_encoded_bytes());
     let is_whole = |at: usize| {
-        (at == 0 || is_deep(workspace))
+        text[at..].starts_with(workspace)
+            && (at == 0 || is_deep(workspace))
             && text.get(at + workspace.len()).is_none_or(|next| !next.is_ascii_alphanumeric())
     };
-    !path.starts_with(&dirs.workspace) && memchr::memmem::find_iter(text, workspace).any(is_whole)
+    // This is asked at each access, and setting up a search would cost more than all comparisons.
+    memchr::memchr_iter(b'/', text).any(is_whole) && !path.starts_with(&dirs.workspace)
 }
 
 /// Whether text has the workspace's path in the name of a symbol, as `objcopy` and `xxd` make them.

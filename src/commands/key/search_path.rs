@@ -48,7 +48,7 @@ pub(crate) struct SearchPath {
     /// The distinct folders, each as it is written and without symlinks.
     folders: Vec<(PathBuf, PathBuf)>,
     /// For each spelling of a folder, its index in `folders`.
-    ranks: HashMap<PathBuf, usize>,
+    ranks: HashMap<PathBuf, usize, foldhash::fast::RandomState>,
 }
 
 /// In which folders a command has looked for one name.
@@ -65,7 +65,7 @@ pub(crate) type Searches = HashMap<OsString, Search>;
 
 impl SearchPath {
     pub(crate) fn new(entries: Vec<PathBuf>) -> Self {
-        let (mut folders, mut ranks) = (Vec::new(), HashMap::new());
+        let (mut folders, mut ranks) = (Vec::new(), HashMap::default());
         for entry in &entries {
             let real = entry.canonicalize().unwrap_or_else(|_| entry.clone());
             let rank = *ranks.entry(real.clone()).or_insert_with(|| {

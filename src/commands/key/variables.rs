@@ -120,10 +120,19 @@ pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = &str> {
     word_bytes(text).filter_map(|word| str::from_utf8(word).ok())
 }
 
-/// Those of the [`words`] that have no lower-case letter.
-pub(crate) fn upper_case_words(text: &[u8]) -> impl Iterator<Item = &str> {
-    let words = word_bytes(text).filter(|word| !word.iter().any(u8::is_ascii_lowercase));
-    words.filter_map(|word| str::from_utf8(word).ok())
+/// Those of the [`words`] that have letters, and only upper-case ones. Going from one such letter
+/// to the next is several times faster than splitting the whole text.
+pub(crate) fn upper_case_words(mut text: &[u8]) -> impl Iterator<Item = &str> {
+    let with_upper_case = std::iter::from_fn(move || {
+        let at = text.iter().position(u8::is_ascii_uppercase)?;
+        let start = at - text[..at].iter().rev().take_while(|it| is_word_byte(**it)).count();
+        let end = at + text[at..].iter().take_while(|it| is_word_byte(**it)).count();
+        let word = &text[start..end];
+        text = &text[end..];
+        Some(word)
+    });
+    let counts = |word: &&[u8]| word.len() > 1 && !word.iter().any(u8::is_ascii_lowercase);
+    with_upper_case.filter(counts).filter_map(|word| str::from_utf8(word).ok())
 }
 
 /// Whether `word` is one of the [`words`].
@@ -135,7 +144,11 @@ pub(crate) fn has_word(text: &[u8], word: &str) -> bool {
 }
 
 fn word_bytes(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').filter(|it| it.len() > 1)
+    text.split(|byte| !is_word_byte(*byte)).filter(|it| it.len() > 1)
+}
+
+fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
 /// The names of the variables that a line of code seems to read, as in `$NAME`, `getenv("NAME")` or
@@ -245,6 +258,12 @@ pub(crate) fn tested_in(line: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn upper_case_words_are_whole_words() {
+        let text = b"TERM=$_A1 aUSER USERs my_HOME X 12 Name(2D,LANG)\xffTZ";
+        assert_eq!(Vec::from_iter(upper_case_words(text)), ["TERM", "_A1", "2D", "LANG", "TZ"]);
+    }
 
     #[test]
     fn the_search_for_a_word_agrees_with_splitting() {

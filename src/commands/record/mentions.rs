@@ -3,7 +3,7 @@
 //! Reads of variables, of the host name and of the working directory cannot be observed. They count
 //! for an answer where its text betrays them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -370,7 +370,7 @@ impl<'a> Names<'a> {
 
     fn add_variables(&mut self, text: &[u8]) {
         let project = &self.question.project;
-        let words: BTreeSet<_> = variables::upper_case_words(text).collect();
+        let words: HashSet<_, RandomState> = variables::upper_case_words(text).collect();
         // The command depends on the script that has made such a `PATH`, but the file does not.
         let has_own_path = self.question.test_file().is_some_and(|it| !it.own_path.is_empty());
         let counts = |name: &&str| {

@@ -165,6 +165,7 @@ impl Watcher<'_> {
         is_success: bool,
     ) -> Result<Observed, Unrecordable> {
         let dirs = &self.question.dirs;
+        self.rules.settle();
         self.check_trusted_files()?;
         self.note_remaining_leftovers();
         let (written, mut changes) = self.written_or_removed()?;

@@ -6,10 +6,12 @@
 //! Invariant: a path that is not an input either cannot affect the answer, or is in a cache whose
 //! files are shown to be current in another way.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
+use foldhash::fast::RandomState;
 use globset::GlobSet;
 
 use crate::commands::config::patterns::{Glob, Place, any_matches};
@@ -55,6 +57,8 @@ pub(crate) struct Rules<'a> {
     relocatable: Vec<(Place, &'a [String])>,
     /// The variables in patterns of `downloads`, with the values that tools have started with.
     download_variables: BTreeSet<(&'a str, PathBuf)>,
+    /// The results of [`Self::kind`] since [`Self::settle`].
+    settled_kinds: Option<RefCell<HashMap<OsString, PathKind, RandomState>>>,
 }
 
 impl<'a> Rules<'a> {
@@ -78,6 +82,7 @@ impl<'a> Rules<'a> {
             caches: Vec::new(),
             relocatable: Vec::new(),
             download_variables: BTreeSet::new(),
+            settled_kinds: None,
         };
         for (profile, _) in project.profiles().of(&[""], &[]) {
             rules.apply(profile);
@@ -141,8 +146,22 @@ impl<'a> Rules<'a> {
         is_new
     }
 
+    /// Notes that the command has exited, so that neither the rules nor the markers of caches change
+    /// any more. The kind of each written file is then asked for a dozen times.
+    pub(crate) fn settle(&mut self) {
+        self.settled_kinds = Some(RefCell::default());
+    }
+
     /// Classifies a path that is free of symlinks.
     pub(crate) fn kind(&self, path: &Path) -> PathKind {
+        let Some(kinds) = &self.settled_kinds else { return self.present_kind(path) };
+        let known = kinds.borrow().get(path.as_os_str()).copied();
+        known.unwrap_or_else(|| {
+            *kinds.borrow_mut().entry(path.into()).or_insert_with(|| self.present_kind(path))
+        })
+    }
+
+    fn present_kind(&self, path: &Path) -> PathKind {
         let name = path.strip_prefix(self.workspace());
         if name.is_ok_and(|name| self.ignored_by_project.is_match(name))
             || self.is_in(&self.ignored, path)

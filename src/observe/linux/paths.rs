@@ -34,6 +34,7 @@ pub(super) struct Normalized {
 pub(super) fn join(base: PathBuf, path: &[u8]) -> Normalized {
     let is_absolute = path.first() == Some(&b'/');
     let mut joined = if is_absolute { PathBuf::from("/") } else { base };
+    joined.reserve(path.len() + 1);
     let (mut cancelled, mut turn) = (Vec::new(), None);
     // How many trailing components of `joined` may be symlinks.
     let mut unresolved = 0_usize;

@@ -22,8 +22,10 @@ pub(super) struct MemoryReader {
 
 /// The longest path that the kernel accepts, including the final NUL.
 const PATH_MAX: usize = 4096;
-/// Bytes of a string that are read at once. Covers most paths, and divides the page size.
+/// Bytes of a string that are read at once. Covers most paths.
 const CHUNK_SIZE: usize = 256;
+/// Divides the size of any page.
+const PAGE_SIZE: usize = 4096;
 
 impl MemoryReader {
     /// Reads a NUL-terminated string. Returns `None` if it is unmapped or too long, in which case
@@ -33,9 +35,9 @@ impl MemoryReader {
         while text.len() < PATH_MAX {
             let mut chunk = [0; CHUNK_SIZE];
             let next = address.wrapping_add(text.len() as u64);
-            // Stop at a multiple of `CHUNK_SIZE`, because the next page may be unmapped.
-            let chunk =
-                &mut chunk[usize::try_from(next % CHUNK_SIZE as u64).expect("less than a chunk")..];
+            // The next page may be unmapped.
+            let in_page = usize::try_from(next % PAGE_SIZE as u64).expect("less than a page");
+            let chunk = &mut chunk[..CHUNK_SIZE.min(PAGE_SIZE - in_page)];
             if !self.read(pid, next, chunk)? {
                 return Ok(None);
             }
