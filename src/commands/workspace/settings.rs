@@ -53,7 +53,7 @@ impl<'a> Settings<'a> {
         let changed: Vec<_> = then.changes(now).collect();
         let made_by = recipes.recipes.get(recipe as usize).filter(|_| !changed.is_empty())?;
         if made_by.runs_own_code {
-            self.suspects.extend(changed.iter().map(|(name, _)| (*name, file)));
+            self.suspects.extend(changed.iter().map(|name| (*name, file)));
         }
         let (dirs, profiles) = (&self.question.dirs, self.question.project.profiles());
         let tools = profiles.iter().filter(|profile| profile.name() == made_by.tool);
@@ -75,21 +75,18 @@ impl<'a> Settings<'a> {
                 .entry(script.clone())
                 .or_insert_with(|| variables::words(&text_of(script)).map(str::to_owned).collect());
         }
-        let is_harmless = |name: &str, is_own: bool| {
+        let is_harmless = |name: &str| {
             SCHEDULING.contains(&name)
                 || profiles.is_ambient(name)
-                // The project has said that it does not need this one.
-                || !is_own && !self.question.project.passes(name.as_ref())
                 || builds.iter().any(|build| any_matches(&build.harmless, name))
         };
-        let found = changed.into_iter().find(|(name, is_own)| {
-            let may_be_read = made_by.runs_own_code && !is_harmless(name, *is_own);
+        changed.into_iter().find(|name| {
+            let may_be_read = made_by.runs_own_code && !is_harmless(name);
             is_in_cache && (Environment::is_setting(name) || may_be_read)
                 || builds.iter().any(|build| any_matches(&build.variables, name))
                 || profiles.iter().any(|it| it.compiles && any_matches(&it.variables, name))
                 || scripts.iter().any(|script| self.words[script].contains(*name))
-        });
-        found.map(|(name, _)| name)
+        })
     }
 
     /// A variable that has changed since code of the project ran in a job, and that one of the

@@ -14,7 +14,7 @@ class Scripts(Case):
         for name, rule, is_renewed in [
             ("phony", "refresh:", True), ("forced", "stamp: FORCE", True),
             ("unread", "stamp: title", True), ("plain", "stamp:", False),
-            ("double", "stamp::", True),
+            ("double", "stamp::", True), ("always", "MAKEFLAGS += --always-make\nstamp:", True),
             ("before", "all: stamp\n\tsleep .1; : > log\nstamp:", False),
         ]:
             with self.subTest(name):
@@ -25,6 +25,16 @@ class Scripts(Case):
                 before = self.time_of("stamp")
                 self.passes("make")
                 self.assertEqual(self.time_of("stamp") > before, is_renewed)
+
+    @needs("make", "cmake")
+    def test_a_script_of_cmake_finds_its_output_among_the_sources(self):
+        script = 'if(EXISTS out)\nmessage(FATAL_ERROR "again")\nendif()\nfile(WRITE out x)\n'
+        files = {"once.cmake": script, "Makefile": "all:\n\tcmake -P once.cmake\n"}
+        for name, marks in [("go", ["go.work"]), ("built", ["CMakeCache.txt", "CMakeLists.txt"])]:
+            with self.subTest(name):
+                self.checkout(files | dict.fromkeys(marks, ""), name)
+                self.passes("make")
+                self.assert_fails_as_bare("make")
 
     @needs("make")
     def test_a_job_that_has_kept_its_target_is_skipped_after_touch(self):

@@ -1,6 +1,7 @@
 """cargo keeps what an earlier run has built with other settings. A new clone would not."""
 
 import shutil
+from pathlib import Path
 
 from .support import Case, crate, needs, sh, write
 
@@ -36,11 +37,11 @@ class Settings(Case):
         self.check_clone(files, "./job", "cargo test")
 
     @needs("cargo")
-    def test_a_script_has_set_a_variable_before_there_was_a_list(self):
-        files = crate(FILES | {"job": sh("MODE=1 cargo test")})
+    def test_a_variable_was_set_before_there_was_a_list(self):
+        files = crate(FILES)
         listed = {"evalmesh.toml": 'variables = ["PATH", "HOME", "CARGO_*", "RUSTUP_*", "LC_*"]\n'}
         self.checkout(files)
-        self.passes("./job")
+        self.passes("cargo test", MODE="1")
         self.write(listed)
         self.passes("cargo test")
         self.checkout(files | listed, "second")
@@ -72,6 +73,19 @@ class Settings(Case):
     @needs("cargo")
     def test_the_path_leads_to_another_compiler(self):
         self.check_strict_compiler(PATH=f"{self.base}/bin:{self.env['PATH']}")
+
+    @needs("cargo", "rustup")
+    def test_rustup_chooses_another_toolchain_of_the_same_version(self):
+        files = crate({"src/lib.rs": "fn unused() {}\n"})
+        self.checkout(files)
+        rustc, strict = self.prepare("rustup which rustc").strip(), self.base / "strict"
+        write(strict, {"bin/rustc": sh(f'exec {rustc} "$@" -Dwarnings'), "lib/empty": ""})
+        (strict / "bin/cargo").symlink_to(Path(rustc).with_name("cargo"))
+        command = f"cargo +{strict} check"
+        self.passes("cargo check")
+        self.passes(command)
+        self.checkout(files, "second")
+        self.assert_fails_as_bare(command)
 
     @needs("cargo", "cargo-clippy")
     def test_clippy_has_skipped_a_member(self):

@@ -223,13 +223,11 @@ impl Watcher<'_> {
         if self.timed.contains(path) {
             return !self.rules.is_restored(path);
         }
+        // One that also has the generator's scripts holds files of the project.
         let is_build_dir = |dir: &Path| {
-            self.question
-                .project
-                .profiles()
-                .iter()
-                .flat_map(|it| &it.keeps)
-                .any(|name| dir.join(name).exists())
+            let has_any = |names: &[String]| names.iter().any(|name| dir.join(name).exists());
+            let mut generators = self.rules.applied().filter(|it| it.compares_times);
+            generators.any(|it| has_any(&it.keeps) && !has_any(&it.signs))
         };
         self.compared.contains(path) && !path.ancestors().skip(1).any(is_build_dir)
     }
