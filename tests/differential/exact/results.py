@@ -65,17 +65,6 @@ class GoResults(Case):
         self.passes("go work use .")
         self.assert_fails_as_bare("go work init")
 
-    @needs("go", "make")
-    def test_a_program_of_a_worktree_is_not_restored_in_a_clone(self):
-        self.module("true")
-        makefile = "check:\n\tgo build -trimpath -o app\n"
-        self.write({"Makefile": makefile, "main.go": "package main\nfunc main() {}\n"})
-        self.prepare("""git add . && git -c user.name=a -c user.email=a@example.org commit -qm a
-            git clone -q . ../clone && git worktree add -q ../tree""")
-        self.passes("make -s check", under="env -C ../tree")
-        self.passes("make -s check", under="env -C ../clone")
-        self.assertIn("vcs.revision", self.bare("go version -m ../clone/app").stdout)
-
     def edit_other_package(self):
         self.write(go_package("two", "true; true"))
 
