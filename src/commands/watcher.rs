@@ -26,6 +26,7 @@ mod last_stat;
 mod leftovers;
 mod locking;
 mod modes;
+mod mounts;
 pub(super) mod output;
 mod precompiled;
 mod probes;
@@ -145,6 +146,8 @@ pub(super) struct Watcher<'a> {
     new_names: FastSet<Vec<u8>>,
     /// The paths that it changed in the directories that it created.
     changed_below: FastSet<PathBuf>,
+    /// The ignored paths that it changed. A failure may point to one of them.
+    changed_ignored: FastSet<PathBuf>,
     /// The missing paths that it has tried to remove.
     cleared: FastSet<PathBuf>,
     /// The temporary paths that it could make only because they were free.
@@ -318,6 +321,7 @@ impl<'a> Watcher<'a> {
             was_absent: FastMap::default(),
             new_names: FastSet::default(),
             changed_below: FastSet::default(),
+            changed_ignored: FastSet::default(),
             cleared: FastSet::default(),
             taken_temporary: FastSet::default(),
             helper_looks: FastMap::default(),

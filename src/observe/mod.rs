@@ -452,6 +452,11 @@ pub(crate) fn is_mount_point(path: &Path) -> bool {
     system::is_mount_point(path)
 }
 
+/// The id of the mount that has a path. `None` if the path is missing.
+pub(crate) fn mount_of(path: &Path) -> Option<u64> {
+    system::mount_of(path)
+}
+
 /// Does some work. A signal that would end this process meanwhile does so afterwards.
 pub(crate) fn delay_signals(work: &mut dyn FnMut()) {
     system::delay_signals(work);

@@ -96,6 +96,11 @@ pub(super) fn is_mount_point(_: &Path) -> bool {
     false
 }
 
+/// Always `None`: no command is observed on these systems.
+pub(super) fn mount_of(_: &Path) -> Option<u64> {
+    None
+}
+
 /// Always `false`: the processes are not known on these systems.
 pub(super) fn terminate_command() -> bool {
     false

@@ -88,6 +88,8 @@ pub(crate) const CAPTURE: &str = "that the output of its tests is captured";
 pub(crate) const WAY_OUT: &str = "the way out of the project";
 /// Followed by a portable name.
 pub(crate) const MOUNT: &str = "the mount of ";
+/// Followed by two portable names.
+const ONE_MOUNT: &str = "whether one mount has ";
 /// Followed by a portable name.
 const MODIFIED: &str = "the modification time of ";
 /// Followed by a path below `/proc/sys`.
@@ -142,6 +144,12 @@ impl Input {
     /// The input for whether a path is mounted read-only, or so that programs cannot run.
     pub(crate) fn mount(path: &Path, dirs: &BaseDirs) -> Self {
         Self::new(Kind::Machine, [MOUNT.as_bytes(), &dirs.portable_name(path)].concat())
+    }
+
+    /// The input for whether two directories are on one mount, or would be if they were made.
+    pub(crate) fn one_mount(paths: [&Path; 2], dirs: &BaseDirs) -> Self {
+        let names = paths.map(|path| dirs.portable_name(path)).join(PATH_SEPARATOR);
+        Self::new(Kind::Machine, [ONE_MOUNT.as_bytes(), &names].concat())
     }
 
     /// The input that a path was modified at `time`. Unlike a stamp, it survives `chmod`.

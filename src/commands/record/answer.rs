@@ -21,7 +21,7 @@ use super::mentions;
 use super::restore::{self, Plan, Staged};
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
-use crate::commands::key::locations::Location;
+use crate::commands::key::locations::{self, Location};
 use crate::commands::key::question::Question;
 use crate::commands::key::software;
 use crate::commands::reasons::doubt::Doubt;
@@ -215,12 +215,23 @@ pub(crate) fn input_of_failures() -> Input {
     Input::new(Kind::Machine, input::IGNORED_SIGNALS)
 }
 
-/// The stamps of the logs that the output refers to. A replay does not restore them, so they must
-/// still be those of the recorded run.
+/// The stamps of the logs that the output refers to, by their names or by a directory outside the
+/// project. A replay does not restore them, so they must still be those of the recorded run.
 fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Inputs {
+    let workspace = &question.dirs.workspace;
+    let outside = logs.iter().filter(|path| !path.starts_with(workspace));
+    let mut dirs: BTreeSet<_> = outside.flat_map(|path| path.ancestors().skip(1)).collect();
+    // `/tmp` and the project's parents are named for many reasons.
+    dirs.retain(|dir| {
+        let name = dir.as_os_str().as_encoded_bytes();
+        dir.iter().count() > 2
+            && !workspace.starts_with(dir)
+            && printed.streams.iter().any(|stream| locations::names_by_itself(stream, name))
+    });
     let is_named = |path: &&PathBuf| {
         let name = path.strip_prefix(&question.cwd).unwrap_or(path).as_os_str().as_encoded_bytes();
-        printed.streams.iter().any(|stream| memmem::find(stream, name).is_some()) && path.is_file()
+        let is_printed = || printed.streams.iter().any(|it| memmem::find(it, name).is_some());
+        (path.ancestors().any(|dir| dirs.contains(dir)) || is_printed()) && path.is_file()
     };
     let stamp = |path: &PathBuf| Input::at(Kind::Stamp, path, &question.dirs).now(&question.dirs);
     logs.iter().filter(is_named).map(stamp).collect()

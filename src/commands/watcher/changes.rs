@@ -42,6 +42,7 @@ impl Watcher<'_> {
             return;
         }
         self.note_renewal(&resolved, change);
+        self.track_mounts(&resolved, change);
         if self.predict_failure(&resolved, change) {
             return;
         }
@@ -215,7 +216,7 @@ impl Watcher<'_> {
                 self.track_access(path, Exposure::Metadata);
                 true
             }
-            Change::RemoveDir if is_nonempty_dir(path) => {
+            Change::RemoveDir if is_nonempty_dir(path) || observe::is_mount_point(path) => {
                 self.track_listing(path);
                 true
             }
@@ -327,6 +328,9 @@ impl Watcher<'_> {
         {
             self.add_other_input(Input::at(Kind::Existence, dir, &self.question.dirs));
             self.add_other_input(Input::writable(dir, &self.question.dirs));
+        }
+        if kind == PathKind::Ignored && self.changed_ignored.len() < MAX_INPUTS {
+            self.changed_ignored.insert(path.to_owned());
         }
         if kind == PathKind::Ignored || self.was_absent.contains_key(path) {
             return;

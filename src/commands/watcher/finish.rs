@@ -298,11 +298,11 @@ impl Watcher<'_> {
     }
 
     fn logs(&self, written: &[PathBuf]) -> Vec<PathBuf> {
-        let is_log = |path: &&PathBuf| {
-            let kind = self.rules.kind(path);
-            matches!(kind, PathKind::Temporary | PathKind::Cache(Contents::Validated))
+        let is_log = |path: &&PathBuf| match self.rules.kind(path) {
+            PathKind::Cache(contents) => contents == Contents::Validated,
+            _ => !self.rules.is_restored(path),
         };
-        written.iter().filter(is_log).cloned().collect()
+        written.iter().filter(is_log).chain(&self.changed_ignored).cloned().collect()
     }
 
     fn files_about_last_run(&self, written: &[PathBuf]) -> Vec<PathBuf> {

@@ -19,6 +19,7 @@ use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{
     Build, GitUse, Profile, Profiles, Results, find_option, is_check,
 };
+use crate::commands::config::project::Project;
 use crate::commands::key::identity::Identity;
 use crate::commands::key::input::Input;
 use crate::commands::key::question::Question;
@@ -162,8 +163,11 @@ struct LastChange {
 }
 
 pub(super) struct Processes<'a> {
+    project: &'a Project,
     profiles: Profiles<'a>,
     dirs: &'a BaseDirs,
+    /// The variables that the command was given.
+    env: &'a [(OsString, OsString)],
     /// The traits of a process whose parent is not known.
     root: Rc<Traits<'a>>,
     /// By the number under which the observer announced each process.
@@ -186,8 +190,10 @@ impl<'a> Processes<'a> {
     pub(super) fn new(question: &'a Question, compiler: Option<&'a PartRule>) -> Self {
         let root = Rc::new(Traits { compiler, ..Traits::default() });
         Self {
+            project: &question.project,
             profiles: question.project.profiles(),
             dirs: &question.dirs,
+            env: &question.env,
             all: Vec::new(),
             current: (Rc::clone(&root), ROOT),
             root,
@@ -423,8 +429,7 @@ impl<'a> Processes<'a> {
                 traits.git = traits.git.max(profile.git);
             }
             if let (Some(build), None, true) = (&profile.build, &self.units[unit].tool, is_tool) {
-                let env = Environment::new(&program.env, args, self.dirs);
-                let env = Arc::new(env.with_options(&build.job_variables, args));
+                let env = Arc::new(self.environment_of_tool(program, args, build));
                 unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));
             }
             traits.results = traits.results.or(profile.results);
@@ -435,6 +440,13 @@ impl<'a> Processes<'a> {
             traits.go_env = Some(Arc::new(env.with_identity(Identity::of_child(program.pid))));
         }
         (Rc::new(traits), unit)
+    }
+
+    fn environment_of_tool(&self, tool: &Program, args: &[String], build: &Build) -> Environment {
+        let given = Environment::new(self.env, &[], self.dirs);
+        Environment::new(&tool.env, args, self.dirs)
+            .with_own(&given, |name| !self.project.passes(name.as_ref()))
+            .with_options(&build.job_variables, args)
     }
 
     /// The profiles that apply to a program, each with the arguments that are meant for it.
@@ -465,9 +477,11 @@ impl<'a> Processes<'a> {
             tool.profile.parts.iter().any(|rule| rule.kind == kind && rule.is_child(&program.path))
         };
         let (is_test, is_script) = (is(PartKind::Test), is(PartKind::Script));
-        let name = tool.build.job_folder.as_deref();
-        let variable = program.env.iter().find(|(it, _)| name.is_some_and(|name| it == name));
-        let folder = variable.map(|(_, value)| Path::new(value));
+        // make hands on the options that its makefile has added, as with `MAKEFLAGS += -B`.
+        let value = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
+        self.always_runs =
+            self.always_runs.take().or_else(|| tool.profile.always_runs_with(&[], &value));
+        let folder = tool.build.job_folder.as_deref().and_then(value).map(Path::new);
         let beside = folder.and_then(|it| it.parent()?.canonicalize().ok());
         self.job_folders.extend(beside.map(|beside| (beside, unit)));
         self.units[unit].is_test |= is_test;

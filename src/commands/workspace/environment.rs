@@ -15,7 +15,8 @@ use crate::memo::state::BaseDirs;
 const CONFIG: &str = "--config=";
 /// So do the folders that the command has added to the `PATH`. The rest differs between shells.
 const ADDED_PATH: &str = "PATH within the command";
-/// The end of the name of a variable in `--config`.
+/// The end of the name of a variable that the command has set, and of one in `--config`.
+const WITHIN: &str = " as the command sets it";
 const AS_SETTING: &str = " in --config";
 /// The other attributes of the process count as a variable too.
 const IDENTITY: &str = "the umask, the user, a limit or the sandbox";
@@ -46,6 +47,18 @@ impl Environment {
             let key = if is_cargos { format!("{name}{AS_SETTING}") } else { name.to_owned() };
             self.0.insert(key, fingerprint(value));
         }
+        self
+    }
+
+    /// Notes the variables that the command itself has set: those that it was not `given`, and
+    /// those that a list would have withheld. A later list excuses only the others.
+    pub(crate) fn with_own(mut self, given: &Self, is_withheld: impl Fn(&str) -> bool) -> Self {
+        let is_own = |(name, value): &(&String, &Digest)| {
+            !name.contains([' ', '=']) && (given.0.get(*name) != Some(value) || is_withheld(name))
+        };
+        let own = self.0.iter().filter(is_own);
+        let own: Vec<_> = own.map(|(name, value)| (format!("{name}{WITHIN}"), *value)).collect();
+        self.0.extend(own);
         self
     }
 
@@ -95,9 +108,16 @@ impl Environment {
         name == ADDED_PATH || name.starts_with(CONFIG) || name.contains('.')
     }
 
-    /// The [`Self::differences`], by the names under which a job reads them.
-    pub(crate) fn changes<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
-        self.differences(other).map(|name| name.strip_suffix(AS_SETTING).unwrap_or(name))
+    /// The [`Self::differences`], each with whether one of the two commands has set that variable.
+    pub(crate) fn changes<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a str, bool)> {
+        let is_own = move |name: &str| {
+            [self, other].iter().any(|it| it.0.contains_key(&format!("{name}{WITHIN}")))
+        };
+        // That mark alone differs if the variable has come in another way.
+        let names = self.differences(other).filter(|name| !name.ends_with(WITHIN));
+        names.map(move |name| {
+            name.strip_suffix(AS_SETTING).map_or((name, is_own(name)), |it| (it, true))
+        })
     }
 
     /// The names of the variables that only one of the two has, or that have other values.
@@ -144,6 +164,18 @@ mod tests {
             let values: Vec<_> = values_of("-j", &args).chain(values_of("--jobs", &args)).collect();
             assert_eq!(values, ["2"], "{line}");
         }
+    }
+
+    #[test]
+    fn a_variable_that_the_command_has_set_changes_only_with_its_value() {
+        let set = Environment(BTreeMap::from([("MODE".to_owned(), Digest::of(b"1"))]));
+        let unset = Environment::default();
+        let marked = set.clone().with_own(&unset, |_| false);
+        assert_eq!(set.clone().with_own(&set, |_| true), marked);
+        assert_eq!(set.clone().with_own(&set, |_| false), set);
+        assert_eq!(set.changes(&marked).count(), 0);
+        assert_eq!(marked.changes(&unset).collect::<Vec<_>>(), [("MODE", true)]);
+        assert_eq!(set.changes(&unset).collect::<Vec<_>>(), [("MODE", false)]);
     }
 
     #[test]

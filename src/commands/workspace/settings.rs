@@ -13,10 +13,9 @@ use super::origins::Recipes;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::Kind;
 use crate::commands::key::question::Question;
+use crate::commands::key::texts::{MAX_SEARCHED_BYTES, read_text};
 use crate::commands::key::variables;
 
-/// Larger files are data or machine code.
-const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
 /// Variables that differ between any two runs, and only say where and how jobs are started.
 const SCHEDULING: [&str; 4] = ["_", "OLDPWD", "SHLVL", "PATH"];
 
@@ -53,7 +52,7 @@ impl<'a> Settings<'a> {
         let changed: Vec<_> = then.changes(now).collect();
         let made_by = recipes.recipes.get(recipe as usize).filter(|_| !changed.is_empty())?;
         if made_by.runs_own_code {
-            self.suspects.extend(changed.iter().map(|name| (*name, file)));
+            self.suspects.extend(changed.iter().map(|(name, _)| (*name, file)));
         }
         let (dirs, profiles) = (&self.question.dirs, self.question.project.profiles());
         let tools = profiles.iter().filter(|profile| profile.name() == made_by.tool);
@@ -75,37 +74,53 @@ impl<'a> Settings<'a> {
                 .entry(script.clone())
                 .or_insert_with(|| variables::words(&text_of(script)).map(str::to_owned).collect());
         }
-        let is_harmless = |name: &str| {
+        let is_harmless = |name: &str, is_own: bool| {
             SCHEDULING.contains(&name)
                 || profiles.is_ambient(name)
+                // The project has said that it does not need this one; see `read_by_own_code`.
+                || !is_own && !self.question.project.passes(name.as_ref())
                 || builds.iter().any(|build| any_matches(&build.harmless, name))
         };
-        changed.into_iter().find(|name| {
-            let may_be_read = made_by.runs_own_code && !is_harmless(name);
+        let found = changed.into_iter().find(|(name, is_own)| {
+            let may_be_read = made_by.runs_own_code && !is_harmless(name, *is_own);
             is_in_cache && (Environment::is_setting(name) || may_be_read)
                 || builds.iter().any(|build| any_matches(&build.variables, name))
                 || profiles.iter().any(|it| it.compiles && any_matches(&it.variables, name))
                 || scripts.iter().any(|script| self.words[script].contains(*name))
-        })
+        });
+        found.map(|(name, _)| name)
     }
 
     /// A variable that has changed since code of the project ran in a job, and that one of the
-    /// project's `sources` reads. Also returns a file that the job made.
+    /// project's `own` sources reads. If it is withheld now, the `others` count too, since the list
+    /// was made without them. Also returns a file that the job made.
     pub(crate) fn read_by_own_code(
         mut self,
-        sources: impl Iterator<Item = &'a PathBuf>,
+        own: impl Iterator<Item = &'a PathBuf>,
+        others: impl Iterator<Item = &'a PathBuf>,
     ) -> Option<(&'a str, &'a Path)> {
+        let project = &self.question.project;
         self.suspects.retain(|name, _| !SCHEDULING.contains(name));
+        self.suspect_in(own).or_else(|| {
+            let is_withheld =
+                |name: &str| !project.passes(name.as_ref()) && !project.profiles().is_ambient(name);
+            self.suspects.retain(|name, _| is_withheld(name));
+            self.suspect_in(others)
+        })
+    }
+
+    fn suspect_in(
+        &self,
+        mut sources: impl Iterator<Item = &'a PathBuf>,
+    ) -> Option<(&'a str, &'a Path)> {
         if self.suspects.is_empty() {
             return None;
         }
-        for text in sources.map(|path| text_of(path)) {
+        sources.find_map(|path| {
+            let text = text_of(path);
             let found = variables::words(&text).find_map(|word| self.suspects.get_key_value(word));
-            if let Some((name, file)) = found {
-                return Some((name, file));
-            }
-        }
-        None
+            found.map(|(name, file)| (*name, *file))
+        })
     }
 }
 
@@ -113,6 +128,5 @@ impl<'a> Settings<'a> {
 fn text_of(path: &Path) -> Vec<u8> {
     let is_small =
         fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
-    let text = if is_small { fs::read(path).unwrap_or_default() } else { Vec::new() };
-    if memchr::memchr(0, &text).is_some() { Vec::new() } else { text }
+    is_small.then(|| read_text(path)).flatten().unwrap_or_default()
 }

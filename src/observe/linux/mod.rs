@@ -61,7 +61,7 @@ pub(super) use self::redirect::{check_stand_ins, has_room_for_stand_in};
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
 pub(super) use self::sys::end_with_signal;
-pub(super) use self::sys::files::{is_mount_point, is_open, is_running};
+pub(super) use self::sys::files::{is_mount_point, is_open, is_running, mount_of};
 use self::sys::last_call::LastCall;
 pub(super) use self::sys::startup::{
     blocked_signals, ignored_signals, leads_process_group, personality, restore_startup_state,

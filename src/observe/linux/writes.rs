@@ -16,9 +16,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use super::sys::files::is_open;
+use super::sys::files::{is_open, mount_of};
 use crate::observe::{Change, Interference, Opened};
 
 /// The kernel queues 16,384 events by default. The queue is read after so many accesses.
@@ -234,9 +233,8 @@ impl Drop for WriteWatch {
     }
 }
 
-/// Before Linux 5.8, this is the same for all mounts.
 fn mount_of_parent(path: &Path) -> Option<u64> {
-    Some(statx(CWD, path.parent()?, AtFlags::empty(), StatxFlags::MNT_ID).ok()?.stx_mnt_id)
+    mount_of(path.parent()?)
 }
 
 /// Follows the symlinks in the last component. Where they lead need not exist.

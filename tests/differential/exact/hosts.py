@@ -94,6 +94,25 @@ class Hosts(Case):
         self.passes("true")
         self.check_failure_stays_inside("./job", "unshare --mount ./mounted")
 
+    def check_volume(self, job):
+        """`job` passes unless `out` is a mount. The other namespace alone does not miss."""
+        self.checkout({"job": job, "mounted": bash('mount --bind ../volume "$1" && exec "${@:2}"')})
+        self.prepare("mkdir out ../volume ../unused")
+        self.passes("./job")
+        self.prepare("rm -f out/new")
+        self.assertTrue(self.passes("./job", under="unshare -m ./mounted ../unused").is_replayed)
+        self.prepare("rm -f out/new")
+        self.assert_fails_as_bare("./job", under="unshare -m ./mounted out")
+
+    @needs("root", "unshare", "mount")
+    def test_a_file_is_not_renamed_onto_another_mount(self):
+        self.check_volume(bash(f"""{sys.executable} -Ic 'import os
+open("new", "w").close(); os.rename("new", "out/new"); os.remove("out/new")'"""))
+
+    @needs("root", "unshare", "mount")
+    def test_a_mounted_directory_is_not_removed(self):
+        self.check_volume(bash("rmdir out && mkdir out && : > out/new"))
+
     @needs("root", "unshare")
     def test_a_failure_without_loopback_is_not_replayed_elsewhere(self):
         self.checkout({"serve.py": """import socket

@@ -205,6 +205,23 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
             self.assertEqual(done.status == 0, verdict == "accepted", done)
         self.assertIn("rejected", self.read("build/Testing/Temporary/LastTest.log"), done)
 
+    @needs("make")
+    def test_a_failure_points_to_its_own_log_wherever_that_is(self):
+        self.env |= {"HOME": str(self.base / "home"), "TMPDIR": str(self.base / "tmp")}
+        cached, temporary = self.base / "home/.cache/app.log", self.base / "tmp/logs/app.log"
+        for name, log, named in [
+            ("cache", cached, cached), ("ignored", "gates/log", "gates/log"),
+            ("folder", temporary, temporary.parent),
+        ]:
+            with self.subTest(name):
+                lines = [f"cat verdict > {log}", f"echo see {named}", "grep -q accepted verdict"]
+                self.checkout({"Makefile": f"check:\n\t@{'; '.join(lines)}\n"}, name)
+                self.prepare(f"mkdir -p {cached.parent} {temporary.parent}")
+                for verdict in ["rejected", "rejected", "accepted", "rejected"]:
+                    self.write({"verdict": f"{verdict}\n"})
+                    self.observed("make check")
+                self.assertEqual(self.read(log), "rejected\n")
+
     @needs("ctest")
     def test_a_script_reads_the_log_of_a_nested_ctest(self):
         self.checkout({

@@ -14,7 +14,7 @@ class Scripts(Case):
         for name, rule, is_renewed in [
             ("phony", "refresh:", True), ("forced", "stamp: FORCE", True),
             ("unread", "stamp: title", True), ("plain", "stamp:", False),
-            ("double", "stamp::", True), ("always", "MAKEFLAGS += --always-make\nstamp:", True),
+            ("double", "stamp::", True), ("always", "B = -B\nMAKEFLAGS += $(B)\nstamp:", True),
             ("before", "all: stamp\n\tsleep .1; : > log\nstamp:", False),
         ]:
             with self.subTest(name):

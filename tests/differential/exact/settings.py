@@ -37,11 +37,23 @@ class Settings(Case):
         self.check_clone(files, "./job", "cargo test")
 
     @needs("cargo")
-    def test_a_variable_was_set_before_there_was_a_list(self):
-        files = crate(FILES)
+    def test_a_script_has_set_a_variable_before_there_was_a_list(self):
+        self.check_later_list(crate(FILES | {"job": sh("MODE=1 cargo test")}), "./job")
+
+    @needs("cargo")
+    def test_a_dependency_has_read_a_variable_before_there_was_a_list(self):
+        script = SCRIPT.replace('"EDOM".chars().rev()', '"MODE".chars()')
+        library = crate({"build.rs": script, "src/lib.rs": 'pub const SEEN: &str = env!("SEEN");'})
+        library["Cargo.toml"] = '[package]\nname = "dep"\nversion = "0.1.0"\n[workspace]\n'
+        write(self.base / "dep", library)
+        test = {"src/lib.rs": '#[test] fn t() { assert_eq!(dep::SEEN, "1") }\n'}
+        files = crate(test, '[dependencies]\ndep = { path = "../dep" }\n')
+        self.check_later_list(files, "cargo test", MODE="1")
+
+    def check_later_list(self, files, earlier, **variables):
         listed = {"evalmesh.toml": 'variables = ["PATH", "HOME", "CARGO_*", "RUSTUP_*", "LC_*"]\n'}
         self.checkout(files)
-        self.passes("cargo test", MODE="1")
+        self.passes(earlier, **variables)
         self.write(listed)
         self.passes("cargo test")
         self.checkout(files | listed, "second")

@@ -79,6 +79,15 @@ class Writers(Case):
         done = self.passes("make")
         self.assertEqual(self.prepare("./app"), "ours", done)
 
+    def test_another_checkout_overwrites_a_file_in_the_users_cache(self):
+        self.env["HOME"] = str(self.base / "home")
+        stage = self.base / "home/.cache/stage"
+        stage.parent.mkdir(parents=True)
+        lines = ["echo ours > ~/.cache/stage", "./pause staged", "cat ~/.cache/stage"]
+        self.checkout({"job": sh(*lines, "rm ~/.cache/stage")})
+        self.passes("./job", meanwhile={"staged": lambda: stage.write_text("theirs\n")})
+        self.assertNotIn("theirs", self.passes("./job").stdout)
+
     def check_visitor(self, look):
         """`inbox/visitor` exists only while the command looks for the second time."""
         files = {"inbox/resident": "", "job": sh(look, "./pause before", look, "./pause after")}

@@ -7,9 +7,9 @@ use std::{fs, io};
 
 use super::{
     CAPTURE, EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, Input, KERNEL,
-    KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, OTHER_COPY, OUTPUT_FILE, OUTPUT_WIDTH, PARENT,
-    PROCESSOR, SANDBOX, USABLE_CACHE, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME, WRITABLE,
-    encoded_time, entry_modified, two_paths,
+    KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, ONE_MOUNT, OTHER_COPY, OUTPUT_FILE,
+    OUTPUT_WIDTH, PARENT, PROCESSOR, SANDBOX, USABLE_CACHE, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME,
+    WRITABLE, encoded_time, entry_modified, two_paths,
 };
 use crate::commands::key::locations::{self, Location};
 use crate::commands::key::{confinement, libraries, software, texts, way};
@@ -48,6 +48,11 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
                 confinement::is_mounted_read_only(&path).into(),
                 confinement::is_mounted_without_exec(&path).into(),
             ]
+        }
+        _ if let Some(names) = name.strip_prefix(ONE_MOUNT) => {
+            let mount = |path: PathBuf| path.ancestors().find_map(crate::observe::mount_of);
+            let mounts = two_paths(names.as_bytes(), dirs).map(|paths| paths.map(mount));
+            vec![mounts.is_some_and(|[one, other]| one == other).into()]
         }
         _ if let Some(name) = name.strip_prefix(WRITABLE) => {
             Writable::at(&dirs.path(name.as_bytes())).encoded()

@@ -91,7 +91,8 @@ impl Watcher<'_> {
             }
         }
         let own = read.iter().filter(|path| self.is_own_file(path));
-        if let Some((name, file)) = settings.read_by_own_code(own) {
+        let others = read.iter().filter(|path| !self.is_own_file(path));
+        if let Some((name, file)) = settings.read_by_own_code(own, others) {
             let source = format!("the variable {name}");
             return Some(Doubt::Outdated { file: self.display(file), source });
         }

@@ -139,14 +139,5 @@ impl Watcher<'_> {
 
 /// Whether a makefile seems to have a rule that runs every time. `FORCE` is a convention.
 fn has_forced_rule(text: &str) -> bool {
-    let forces_all = |line: &str| {
-        let is_forcing = |word: &str| {
-            word.starts_with("--al")
-                || !word.starts_with("--") && word.starts_with('-') && word.contains('B')
-        };
-        line.contains("MAKEFLAGS") && line.split([' ', '\t', '=']).any(is_forcing)
-    };
-    variables::has_word(text.as_bytes(), "FORCE")
-        || text.contains("::\n\t")
-        || text.lines().any(forces_all)
+    variables::has_word(text.as_bytes(), "FORCE") || text.contains("::\n\t")
 }

@@ -127,10 +127,11 @@ impl Watcher<'_> {
             && self.rules.is_restored(path)
     }
 
-    /// Tools share their downloads and the caches that they validate with other runs.
+    /// Tools share the caches that they validate with other runs. A script may pass its own data
+    /// through `~/.cache`, so downloads count.
     pub(in crate::commands::watcher) fn must_be_own_work(&self, path: &Path) -> bool {
         match self.rules.kind(path) {
-            PathKind::Ordinary => self.rules.is_restored(path),
+            PathKind::Ordinary => !self.rules.is_disposable(path),
             PathKind::Temporary | PathKind::Cache(Contents::Built) => true,
             PathKind::Cache(_) | PathKind::Ignored => false,
         }

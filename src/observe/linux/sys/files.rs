@@ -21,6 +21,12 @@ pub(in crate::observe) fn is_mount_point(path: &Path) -> bool {
         .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
+/// See [`crate::observe::mount_of`]. Before Linux 5.8, this is the same for all mounts.
+pub(in crate::observe) fn mount_of(path: &Path) -> Option<u64> {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    Some(statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?.stx_mnt_id)
+}
+
 /// See [`crate::observe::is_open`].
 pub(in crate::observe) fn is_open(path: &Path, how: Opened) -> bool {
     let flags = libc::O_NONBLOCK | libc::O_NOFOLLOW;

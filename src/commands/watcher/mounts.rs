@@ -1,0 +1,50 @@
+//! Tracks the changes that succeed only within one mount.
+//!
+//! A file can neither be renamed nor linked from a `/tmp` in memory into the project, and a
+//! directory that is a container's volume cannot be removed. The files are the same in either case.
+
+use std::path::Path;
+
+use super::{Watcher, is_real_dir};
+use crate::commands::key::input::Input;
+use crate::commands::workspace::rules::PathKind;
+use crate::observe::Change;
+
+impl Watcher<'_> {
+    /// Examines a change that is about to be attempted. `path` has no symlinks.
+    pub(super) fn track_mounts(&mut self, path: &Path, change: Change<'_>) {
+        let other = match change {
+            Change::Rename { to: other } | Change::Link { from: other } => Some(other),
+            Change::RemoveDir => None,
+            _ => return,
+        };
+        let Some(dir) = path.parent() else { return };
+        if is_real_dir(path) && self.kind(path) == PathKind::Ordinary {
+            self.track_one_mount(path, dir);
+        }
+        // Build tools and their helpers, such as `mv`, copy the file instead.
+        if let Some(other_dir) = other.and_then(Path::parent).filter(|it| *it != dir)
+            && !self.processes.traits().overwrites_outputs
+            && let Some(other_dir) = self.resolve(other_dir, true)
+        {
+            self.track_one_mount(dir, &other_dir);
+        }
+    }
+
+    fn track_one_mount(&mut self, one: &Path, other: &Path) {
+        // A new directory is on the mount of its parent, and may have a random name.
+        let [one, other] = [one, other].map(|dir| self.lasting_ancestor(dir));
+        if one != other {
+            self.add_other_input(Input::one_mount([one, other], &self.question.dirs));
+        }
+    }
+
+    /// The nearest directory that neither the command has made nor a tool manages.
+    fn lasting_ancestor<'p>(&mut self, dir: &'p Path) -> &'p Path {
+        let mut is_managed = |dir: Option<&Path>| {
+            dir.is_some_and(|it| matches!(self.kind(it), PathKind::Cache(_) | PathKind::Ignored))
+        };
+        let root = dir.ancestors().find(|it| !is_managed(it.parent())).unwrap_or(dir);
+        root.ancestors().find(|it| !self.is_new(it)).unwrap_or(root)
+    }
+}
