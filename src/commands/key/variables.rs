@@ -262,7 +262,8 @@ mod tests {
     #[test]
     fn upper_case_words_are_whole_words() {
         let text = b"TERM=$_A1 aUSER USERs my_HOME X 12 Name(2D,LANG)\xffTZ";
-        assert_eq!(Vec::from_iter(upper_case_words(text)), ["TERM", "_A1", "2D", "LANG", "TZ"]);
+        let found: Vec<_> = upper_case_words(text).collect();
+        assert_eq!(found, ["TERM", "_A1", "2D", "LANG", "TZ"]);
     }
 
     #[test]

@@ -38,6 +38,8 @@ pub(crate) enum Unrecordable {
     /// It made a change that a replay may not repeat: outside the workspace, in a protected
     /// directory such as `.git`, or to a special file.
     UnrestorableChange(PathBuf),
+    /// It tried to remove, move or replace something that is mounted.
+    MountPoint(PathBuf),
     /// It tried to write to a program that was running.
     RunningProgram(PathBuf),
     /// It opened a named pipe of another process.
@@ -134,6 +136,7 @@ impl Unrecordable {
                     | Self::Contact
                     | Self::Untracked(Untracked::StandardInput | Untracked::Descriptor)
                     | Self::InDoubt(_)
+                    | Self::MountPoint(_)
                     | Self::RunningProgram(_)
             )
     }
@@ -176,6 +179,7 @@ impl fmt::Display for Unrecordable {
                 write!(f, "{} changed while it ran", path.display())
             }
             Self::UnrestorableChange(path) => write!(f, "it changed {}", path.display()),
+            Self::MountPoint(path) => write!(f, "it tried to remove the mount {}", path.display()),
             Self::RunningProgram(path) => write!(f, "it wrote to {}, which runs", path.display()),
             Self::Fifo(path) => write!(f, "it opened the pipe {}", path.display()),
             Self::MovedDirectory(path) => write!(f, "it moved the folder {}", path.display()),

@@ -229,7 +229,9 @@ fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Input
             && printed.streams.iter().any(|stream| locations::names_by_itself(stream, name))
     });
     let is_named = |path: &&PathBuf| {
-        let name = path.strip_prefix(&question.cwd).unwrap_or(path).as_os_str().as_encoded_bytes();
+        // A job may name a file of the project from any directory.
+        let name = path.file_name().filter(|_| path.starts_with(workspace));
+        let name = name.unwrap_or(path.as_os_str()).as_encoded_bytes();
         let is_printed = || printed.streams.iter().any(|it| memmem::find(it, name).is_some());
         (path.ancestors().any(|dir| dirs.contains(dir)) || is_printed()) && path.is_file()
     };

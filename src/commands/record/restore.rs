@@ -93,7 +93,10 @@ impl<'a> Plan<'a> {
             if is_rewritten && is_absent(change.before) && !is_absent(current) {
                 plan.built_before = Some(change);
             }
-            if has_links_or_attributes(&path) || is_rewritten && is_read_only(&path) {
+            if has_links_or_attributes(&path)
+                || observe::is_mount_point(&path)
+                || is_rewritten && is_read_only(&path)
+            {
                 return Err(Unreplayable::Special(name_of(change)));
             }
             if is_rewritten && observe::is_running(&path) {
@@ -168,9 +171,6 @@ impl<'a> Plan<'a> {
     fn add(&mut self, path: &Path, change: &'a Change, stamp: Digest) -> Result<(), Unreplayable> {
         if path.is_file() && observe::is_open(path, Opened::AtAll) {
             return Err(Unreplayable::Open(name_of(change)));
-        }
-        if observe::is_mount_point(path) {
-            return Err(Unreplayable::Special(name_of(change)));
         }
         if self.pending.insert(path.to_owned(), change).is_some() {
             return Err(Unreplayable::Forbidden(name_of(change)));

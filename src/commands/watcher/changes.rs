@@ -216,7 +216,7 @@ impl Watcher<'_> {
                 self.track_access(path, Exposure::Metadata);
                 true
             }
-            Change::RemoveDir if is_nonempty_dir(path) || observe::is_mount_point(path) => {
+            Change::RemoveDir if is_nonempty_dir(path) => {
                 self.track_listing(path);
                 true
             }

@@ -7,24 +7,27 @@ use std::path::Path;
 
 use super::{Watcher, is_real_dir};
 use crate::commands::key::input::Input;
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::workspace::rules::PathKind;
-use crate::observe::Change;
+use crate::observe::{self, Change};
 
 impl Watcher<'_> {
     /// Examines a change that is about to be attempted. `path` has no symlinks.
     pub(super) fn track_mounts(&mut self, path: &Path, change: Change<'_>) {
         let other = match change {
             Change::Rename { to: other } | Change::Link { from: other } => Some(other),
-            Change::RemoveDir => None,
+            Change::Remove | Change::RemoveDir => None,
             _ => return,
         };
         let Some(dir) = path.parent() else { return };
-        if is_real_dir(path) && self.kind(path) == PathKind::Ordinary {
+        // `EBUSY`, which the rest of the watcher does not predict.
+        if let Some(busy) = other.into_iter().chain([path]).find(|it| observe::is_mount_point(it)) {
+            return self.mark_unrecordable(Unrecordable::MountPoint(busy.to_owned()));
+        }
+        if is_real_dir(path) {
             self.track_one_mount(path, dir);
         }
-        // Build tools and their helpers, such as `mv`, copy the file instead.
         if let Some(other_dir) = other.and_then(Path::parent).filter(|it| *it != dir)
-            && !self.processes.traits().overwrites_outputs
             && let Some(other_dir) = self.resolve(other_dir, true)
         {
             self.track_one_mount(dir, &other_dir);

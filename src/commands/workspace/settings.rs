@@ -13,6 +13,7 @@ use super::origins::Recipes;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::Kind;
 use crate::commands::key::question::Question;
+use crate::commands::key::search_path::is_program;
 use crate::commands::key::texts::{MAX_SEARCHED_BYTES, read_text};
 use crate::commands::key::variables;
 
@@ -92,8 +93,8 @@ impl<'a> Settings<'a> {
     }
 
     /// A variable that has changed since code of the project ran in a job, and that one of the
-    /// project's `own` sources reads. If it is withheld now, the `others` count too, since the list
-    /// was made without them. Also returns a file that the job made.
+    /// project's `own` sources reads. If it is withheld now, the `others` and programs count too,
+    /// since the list was made without them. Also returns a file that the job made.
     pub(crate) fn read_by_own_code(
         mut self,
         own: impl Iterator<Item = &'a PathBuf>,
@@ -101,27 +102,28 @@ impl<'a> Settings<'a> {
     ) -> Option<(&'a str, &'a Path)> {
         let project = &self.question.project;
         self.suspects.retain(|name, _| !SCHEDULING.contains(name));
-        self.suspect_in(own).or_else(|| {
+        self.suspect_in(own.map(|path| text_of(path))).or_else(|| {
             let is_withheld =
                 |name: &str| !project.passes(name.as_ref()) && !project.profiles().is_ambient(name);
             self.suspects.retain(|name, _| is_withheld(name));
-            self.suspect_in(others)
+            self.suspect_in(others.map(|path| text_or_program(path)))
         })
     }
 
-    fn suspect_in(
-        &self,
-        mut sources: impl Iterator<Item = &'a PathBuf>,
-    ) -> Option<(&'a str, &'a Path)> {
+    fn suspect_in(&self, mut texts: impl Iterator<Item = Vec<u8>>) -> Option<(&'a str, &'a Path)> {
         if self.suspects.is_empty() {
             return None;
         }
-        sources.find_map(|path| {
-            let text = text_of(path);
+        texts.find_map(|text| {
             let found = variables::words(&text).find_map(|word| self.suspects.get_key_value(word));
             found.map(|(name, file)| (*name, *file))
         })
     }
+}
+
+fn text_or_program(path: &Path) -> Vec<u8> {
+    let is_small = || fs::metadata(path).is_ok_and(|it| it.len() <= MAX_SEARCHED_BYTES);
+    if is_program(path) && is_small() { fs::read(path).unwrap_or_default() } else { text_of(path) }
 }
 
 /// Empty for anything but a text file.

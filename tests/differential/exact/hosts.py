@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from .support import Case, bash, data_directory, needs
+from .support import Case, bash, crate, data_directory, needs
 
 FILTERED = f"{sys.executable} -I {Path(__file__).with_name('filtered.py')}"
 
@@ -112,6 +112,25 @@ open("new", "w").close(); os.rename("new", "out/new"); os.remove("out/new")'""")
     @needs("root", "unshare", "mount")
     def test_a_mounted_directory_is_not_removed(self):
         self.check_volume(bash("rmdir out && mkdir out && : > out/new"))
+
+    @needs("root", "unshare", "mount", "cargo")
+    def test_cargo_cannot_remove_a_mounted_target(self):
+        self.checkout(crate({
+            "src/lib.rs": "", "Makefile": "check:\n\tcargo clean\n\tcargo check\n",
+            "mounted": bash('mount --bind target target && exec "$@"'),
+        }))
+        self.passes("cargo check")
+        self.passes("make check")
+        self.assert_fails_as_bare("make check", under="unshare -m ./mounted")
+
+    @needs("root", "unshare", "mount")
+    def test_a_failure_to_replace_a_mounted_file_is_not_replayed_elsewhere(self):
+        self.checkout({
+            "conf": "old", "job": bash("echo new > next; mv next conf || { rm next; exit 1; }"),
+            "mounted": bash('mount --bind conf conf && exec "$@"'),
+        })
+        self.passes("true")
+        self.check_failure_stays_inside("./job", "unshare --mount ./mounted")
 
     @needs("root", "unshare")
     def test_a_failure_without_loopback_is_not_replayed_elsewhere(self):

@@ -210,7 +210,7 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
         self.env |= {"HOME": str(self.base / "home"), "TMPDIR": str(self.base / "tmp")}
         cached, temporary = self.base / "home/.cache/app.log", self.base / "tmp/logs/app.log"
         for name, log, named in [
-            ("cache", cached, cached), ("ignored", "gates/log", "gates/log"),
+            ("cache", cached, cached), ("ignored", "gates/a.log", "./a.log"),
             ("folder", temporary, temporary.parent),
         ]:
             with self.subTest(name):

@@ -50,6 +50,15 @@ class Settings(Case):
         files = crate(test, '[dependencies]\ndep = { path = "../dep" }\n')
         self.check_later_list(files, "cargo test", MODE="1")
 
+    @needs("cargo", "tar")
+    def test_a_program_has_read_a_variable_before_there_was_a_list(self):
+        script = """fn main() { println!("cargo:rerun-if-changed=build.rs");
+let done = std::process::Command::new("tar").args(["cf", "-", "title"]).output().unwrap();
+println!("cargo:rustc-env=SEEN={}", done.stdout.starts_with(&[0]) as u8) }
+"""
+        files = crate(FILES | {"build.rs": script, "title": ""})
+        self.check_later_list(files, "cargo test", TAR_OPTIONS="--exclude=title")
+
     def check_later_list(self, files, earlier, **variables):
         listed = {"evalmesh.toml": 'variables = ["PATH", "HOME", "CARGO_*", "RUSTUP_*", "LC_*"]\n'}
         self.checkout(files)

@@ -206,9 +206,10 @@ impl Watcher<'_> {
                 let counts =
                     |path: &Path| tool.is_setting(path) && (self.was_read(path) || !exists(path));
                 // Nor does it track where it has found the programs for its jobs.
-                let settings = outer.uses.iter().filter(|used| match used {
+                let settings = outer.uses.iter().filter(|it| match it {
                     Use::Path(path) => counts(path),
-                    used => matches!(used, Use::Program(_)),
+                    Use::Program(_) => true,
+                    _ => false,
                 });
                 sources.extend(settings.filter_map(|used| self.source(used, None, listings)));
                 break;
