@@ -258,6 +258,8 @@ struct Listing {
     tells_git: bool,
     /// The same for the caches of tools among its entries.
     tells_caches: bool,
+    /// Whether code of the project may have listed it, which need not pass over a cache.
+    may_be_by_test: bool,
 }
 
 /// A path that the command changed.

@@ -5,6 +5,7 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::ops::{Deref, Range};
@@ -215,8 +216,8 @@ pub(crate) fn input_of_failures() -> Input {
     Input::new(Kind::Machine, input::IGNORED_SIGNALS)
 }
 
-/// The stamps of the logs that the output refers to, by their names or by a directory outside the
-/// project. A replay does not restore them, so they must still be those of the recorded run.
+/// The stamps of the logs that the output refers to, by their names or by their directories. A
+/// replay does not restore them, so they must still be those of the recorded run.
 fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Inputs {
     let workspace = &question.dirs.workspace;
     let outside = logs.iter().filter(|path| !path.starts_with(workspace));
@@ -228,12 +229,17 @@ fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Input
             && !workspace.starts_with(dir)
             && printed.streams.iter().any(|stream| locations::names_by_itself(stream, name))
     });
+    let is_printed = |name: &OsStr| {
+        printed.streams.iter().any(|it| memmem::find(it, name.as_encoded_bytes()).is_some())
+    };
     let is_named = |path: &&PathBuf| {
-        // A job may name a file of the project from any directory.
-        let name = path.file_name().filter(|_| path.starts_with(workspace));
-        let name = name.unwrap_or(path.as_os_str()).as_encoded_bytes();
-        let is_printed = || printed.streams.iter().any(|it| memmem::find(it, name).is_some());
-        (path.ancestors().any(|dir| dirs.contains(dir)) || is_printed()) && path.is_file()
+        // These have many spellings, such as `./a.log` and `~/.cache/a.log`.
+        let name = path.file_name().filter(|_| Location::of(path, &question.dirs).is_some());
+        let dir = path.parent().filter(|dir| dir.starts_with(workspace) && dir != workspace);
+        (path.ancestors().any(|dir| dirs.contains(dir))
+            || is_printed(name.unwrap_or(path.as_os_str()))
+            || dir.and_then(Path::file_name).is_some_and(is_printed))
+            && path.is_file()
     };
     let stamp = |path: &PathBuf| Input::at(Kind::Stamp, path, &question.dirs).now(&question.dirs);
     logs.iter().filter(is_named).map(stamp).collect()

@@ -80,7 +80,7 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) tool_variables: Vec<String>,
     /// The changed paths that no other process may have changed too.
     pub(in crate::commands) outputs: HashSet<PathBuf>,
-    /// The files that it wrote and that a replay does not restore, except those of a build.
+    /// The files that it wrote and that a replay does not restore, except those of compilers.
     pub(in crate::commands) logs: Vec<PathBuf>,
     /// The files of the workspace whose content counts, each with whether it is installed there.
     pub(in crate::commands) read: Vec<(PathBuf, bool)>,
@@ -299,6 +299,11 @@ impl Watcher<'_> {
 
     fn logs(&self, written: &[PathBuf]) -> Vec<PathBuf> {
         let is_log = |path: &&PathBuf| match self.rules.kind(path) {
+            PathKind::Cache(Contents::Built) => {
+                let writers = self.writers.get(*path).into_iter().flatten();
+                let mut units = writers.map(|unit| &self.processes.units[*unit]);
+                units.any(|unit| unit.is_test || unit.script_folder.is_some())
+            }
             PathKind::Cache(contents) => contents == Contents::Validated,
             _ => !self.rules.is_restored(path),
         };

@@ -24,7 +24,7 @@ impl Watcher<'_> {
         if let Some(busy) = other.into_iter().chain([path]).find(|it| observe::is_mount_point(it)) {
             return self.mark_unrecordable(Unrecordable::MountPoint(busy.to_owned()));
         }
-        if is_real_dir(path) {
+        if matches!(change, Change::Rename { .. }) || is_real_dir(path) {
             self.track_one_mount(path, dir);
         }
         if let Some(other_dir) = other.and_then(Path::parent).filter(|it| *it != dir)
@@ -42,12 +42,12 @@ impl Watcher<'_> {
         }
     }
 
-    /// The nearest directory that neither the command has made nor a tool manages.
-    fn lasting_ancestor<'p>(&mut self, dir: &'p Path) -> &'p Path {
-        let mut is_managed = |dir: Option<&Path>| {
-            dir.is_some_and(|it| matches!(self.kind(it), PathKind::Cache(_) | PathKind::Ignored))
-        };
-        let root = dir.ancestors().find(|it| !is_managed(it.parent())).unwrap_or(dir);
-        root.ancestors().find(|it| !self.is_new(it)).unwrap_or(root)
+    /// The root of the cache that has a path, or else the nearest place that was there before the
+    /// command. Whether a cache exists is no input, so elsewhere it may be a mount.
+    fn lasting_ancestor<'p>(&mut self, path: &'p Path) -> &'p Path {
+        let is_managed =
+            |it: &&Path| matches!(self.kind(it), PathKind::Cache(_) | PathKind::Ignored);
+        let root = path.ancestors().take_while(is_managed).last();
+        root.or_else(|| path.ancestors().find(|it| !self.is_new(it))).unwrap_or(path)
     }
 }

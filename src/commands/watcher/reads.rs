@@ -365,7 +365,12 @@ impl Watcher<'_> {
             || self.question.is_implicit();
         let is_trusted = self.is_in_check() && runs_tests || self.processes.tool().is_some();
         let tells_caches = traits.is_helper || !(is_trusted || is_lenient);
+        let is_linter = |it: &&Profile| !it.checks.is_empty() && it.probes_unless.is_empty();
+        let may_be_by_test = self.processes.units[self.processes.unit()].is_test
+            || traits.profiles.iter().any(|it| it.interprets)
+                && !traits.profiles.iter().any(is_linter);
         if let Some(listed) = self.listed.get_mut(dir) {
+            listed.may_be_by_test |= may_be_by_test;
             listed.tells_caches |= tells_caches;
             listed.is_lenient &= is_lenient;
             listed.tells_git |= tells_git;
@@ -373,7 +378,8 @@ impl Watcher<'_> {
         } else {
             let stamp = versions::stamp_of(dir);
             if let Ok(entries) = state::list(dir) {
-                let listing = Listing { entries, stamp, is_lenient, tells_git, tells_caches };
+                let listing =
+                    Listing { entries, stamp, is_lenient, tells_git, tells_caches, may_be_by_test };
                 self.listed.insert(dir.to_owned(), listing);
             }
         }

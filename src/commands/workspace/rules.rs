@@ -146,8 +146,8 @@ impl<'a> Rules<'a> {
         is_new
     }
 
-    /// Notes that the command has exited, so that neither the rules nor the markers of caches change
-    /// any more. The kind of each written file is then asked for a dozen times.
+    /// Notes that the command has exited, so that neither the rules nor the markers of caches
+    /// change any more. The kind of each written file is then asked for a dozen times.
     pub(crate) fn settle(&mut self) {
         self.settled_kinds = Some(RefCell::default());
     }

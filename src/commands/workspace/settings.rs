@@ -5,18 +5,21 @@
 //! that may have affected it are as they were.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 use std::path::{Path, PathBuf};
+
+use memchr::memmem;
 
 use super::environment::Environment;
 use super::origins::Recipes;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::Kind;
 use crate::commands::key::question::Question;
-use crate::commands::key::search_path::is_program;
 use crate::commands::key::texts::{MAX_SEARCHED_BYTES, read_text};
 use crate::commands::key::variables;
 
+const ELF_MAGIC: &[u8; 4] = b"\x7fELF";
 /// Variables that differ between any two runs, and only say where and how jobs are started.
 const SCHEDULING: [&str; 4] = ["_", "OLDPWD", "SHLVL", "PATH"];
 
@@ -93,42 +96,55 @@ impl<'a> Settings<'a> {
     }
 
     /// A variable that has changed since code of the project ran in a job, and that one of the
-    /// project's `own` sources reads. If it is withheld now, the `others` and programs count too,
+    /// project's `own` sources reads. If it is withheld now, `all` sources and programs count,
     /// since the list was made without them. Also returns a file that the job made.
     pub(crate) fn read_by_own_code(
         mut self,
         own: impl Iterator<Item = &'a PathBuf>,
-        others: impl Iterator<Item = &'a PathBuf>,
+        all: impl Iterator<Item = &'a PathBuf>,
     ) -> Option<(&'a str, &'a Path)> {
         let project = &self.question.project;
         self.suspects.retain(|name, _| !SCHEDULING.contains(name));
-        self.suspect_in(own.map(|path| text_of(path))).or_else(|| {
+        self.first_suspect(own, |path| self.suspect_in_text(path)).or_else(|| {
             let is_withheld =
                 |name: &str| !project.passes(name.as_ref()) && !project.profiles().is_ambient(name);
             self.suspects.retain(|name, _| is_withheld(name));
-            self.suspect_in(others.map(|path| text_or_program(path)))
+            self.first_suspect(all, |path| {
+                self.suspect_in_text(path).or_else(|| self.suspect_in_program(path))
+            })
         })
     }
 
-    fn suspect_in(&self, mut texts: impl Iterator<Item = Vec<u8>>) -> Option<(&'a str, &'a Path)> {
-        if self.suspects.is_empty() {
-            return None;
-        }
-        texts.find_map(|text| {
-            let found = variables::words(&text).find_map(|word| self.suspects.get_key_value(word));
-            found.map(|(name, file)| (*name, *file))
-        })
+    /// Reads no file if there are no suspects.
+    fn first_suspect(
+        &self,
+        sources: impl Iterator<Item = &'a PathBuf>,
+        search: impl Fn(&Path) -> Option<&'a str>,
+    ) -> Option<(&'a str, &'a Path)> {
+        let name = sources.take_while(|_| !self.suspects.is_empty()).find_map(|it| search(it))?;
+        Some((name, self.suspects.get(name)?))
+    }
+
+    fn suspect_in_text(&self, path: &Path) -> Option<&'a str> {
+        variables::words(&text_of(path))
+            .find_map(|word| Some(*self.suspects.get_key_value(word)?.0))
+    }
+
+    /// Go and Rust join their texts, so a name need not be a word.
+    fn suspect_in_program(&self, path: &Path) -> Option<&'a str> {
+        let mut file = is_small_file(path).then(|| File::open(path))?.ok()?;
+        let mut magic = [0; ELF_MAGIC.len()];
+        file.read_exact(&mut magic).ok().filter(|()| magic == *ELF_MAGIC)?;
+        let code = fs::read(path).ok()?;
+        self.suspects.keys().copied().find(|name| memmem::find(&code, name.as_bytes()).is_some())
     }
 }
 
-fn text_or_program(path: &Path) -> Vec<u8> {
-    let is_small = || fs::metadata(path).is_ok_and(|it| it.len() <= MAX_SEARCHED_BYTES);
-    if is_program(path) && is_small() { fs::read(path).unwrap_or_default() } else { text_of(path) }
+fn is_small_file(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES)
 }
 
 /// Empty for anything but a text file.
 fn text_of(path: &Path) -> Vec<u8> {
-    let is_small =
-        fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
-    is_small.then(|| read_text(path)).flatten().unwrap_or_default()
+    is_small_file(path).then(|| read_text(path)).flatten().unwrap_or_default()
 }

@@ -113,6 +113,15 @@ open("new", "w").close(); os.rename("new", "out/new"); os.remove("out/new")'""")
     def test_a_mounted_directory_is_not_removed(self):
         self.check_volume(bash("rmdir out && mkdir out && : > out/new"))
 
+    @needs("root", "unshare", "mount")
+    def test_a_mounted_file_is_not_moved_aside(self):
+        self.checkout({
+            "conf": "", "job": bash("mv conf aside && mv aside conf"),
+            "mounted": bash('mount --bind conf conf && exec "$@"'),
+        })
+        self.passes("./job")
+        self.assert_fails_as_bare("./job", under="unshare -m ./mounted")
+
     @needs("root", "unshare", "mount", "cargo")
     def test_cargo_cannot_remove_a_mounted_target(self):
         self.checkout(crate({

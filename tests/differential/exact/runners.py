@@ -1,6 +1,7 @@
 """The result of a test depends on its runner's time limits, retries and fixtures."""
 
 import os
+import sys
 import tempfile
 
 from .support import RUST_DELAY, SHELL_DELAY, Case, crate, needs, sh, wait_for
@@ -211,7 +212,8 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
         cached, temporary = self.base / "home/.cache/app.log", self.base / "tmp/logs/app.log"
         for name, log, named in [
             ("cache", cached, cached), ("ignored", "gates/a.log", "./a.log"),
-            ("folder", temporary, temporary.parent),
+            ("folder", temporary, temporary.parent), ("inner", "gates/log", "gates"),
+            ("tilde", cached, "'~/.cache/app.log'"),
         ]:
             with self.subTest(name):
                 lines = [f"cat verdict > {log}", f"echo see {named}", "grep -q accepted verdict"]
@@ -221,6 +223,27 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
                     self.write({"verdict": f"{verdict}\n"})
                     self.observed("make check")
                 self.assertEqual(self.read(log), "rejected\n")
+
+    @needs("cargo")
+    def test_a_failure_in_a_clean_checkout_leaves_its_log_in_target(self):
+        self.checkout(crate({"tests/a.rs": """#[test] fn t() {
+let log = concat!(env!("CARGO_TARGET_TMPDIR"), "/server.log");
+std::fs::write(log, "cause").unwrap(); panic!("see {log}") }
+"""}))
+        for _ in range(3):
+            self.prepare("rm -rf target")
+            self.assertNotEqual(self.observed("cargo test").status, 0)
+        self.assertEqual(self.read("target/tmp/server.log"), "cause")
+
+    @needs("make")
+    def test_a_test_finds_the_cache_of_another_command_among_its_data(self):
+        self.checkout({
+            "examples/one.py": "", "Makefile": f"test:\n\t{sys.executable} probe.py\n",
+            "probe.py": "import os\nassert os.listdir('examples') == ['one.py']\n",
+        })
+        self.passes("make test")
+        self.prepare(f"cd examples && {sys.executable} -c 'import one'")
+        self.assert_fails_as_bare("make test")
 
     @needs("ctest")
     def test_a_script_reads_the_log_of_a_nested_ctest(self):

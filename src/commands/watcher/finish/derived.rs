@@ -91,8 +91,7 @@ impl Watcher<'_> {
             }
         }
         let own = read.iter().filter(|path| self.is_own_file(path));
-        let others = read.iter().filter(|path| !self.is_own_file(path));
-        if let Some((name, file)) = settings.read_by_own_code(own, others) {
+        if let Some((name, file)) = settings.read_by_own_code(own, read.iter()) {
             let source = format!("the variable {name}");
             return Some(Doubt::Outdated { file: self.display(file), source });
         }

@@ -1,6 +1,7 @@
 //! Makes inputs of the directories that a command listed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -30,7 +31,9 @@ impl Watcher<'_> {
         for (dir, listing) in self.listed.iter().filter(|(dir, _)| !is_replaced(dir)) {
             let mut excluded = own_entries.remove(dir.as_path()).unwrap_or_default();
             if !listing.tells_caches {
-                excluded.extend(self.rules.cache_names(dir).into_iter().map(OsStrExt::as_bytes));
+                let mut names = self.rules.cache_names(dir);
+                names.retain(|name| !listing.may_be_by_test || self.is_passed_over(dir, name));
+                excluded.extend(names.into_iter().map(OsStrExt::as_bytes));
             }
             excluded.extend((!listing.tells_git && *dir == dirs.workspace).then_some(&b".git"[..]));
             let fingerprint =
@@ -50,6 +53,18 @@ impl Watcher<'_> {
             listings.insert(dir.clone(), (input, fingerprint));
         }
         Ok(listings)
+    }
+
+    /// Whether a cache is taken not to matter in a listing that a test may have made. An import
+    /// lists the project's root and the packages, and looks into the caches that it needs. Any
+    /// other cache may be among the data of a test.
+    fn is_passed_over(&self, dir: &Path, name: &OsStr) -> bool {
+        let (workspace, cache) = (&self.question.dirs.workspace, dir.join(name));
+        let first_used = self.cache_files.range(cache.clone()..).next();
+        dir == workspace
+            || !dir.starts_with(workspace)
+            || self.rules.is_installed(dir)
+            || first_used.is_some_and(|it| it.starts_with(&cache))
     }
 
     /// Covers the entries that listings leave out. Whether each existed before the run becomes an
