@@ -28,12 +28,6 @@ impl Watcher<'_> {
     /// Examines a file that is read. Bytecode counts wherever it is, even in `ignore`.
     /// `named` is its path with symlinks.
     pub(super) fn track_bytecode(&mut self, named: &Path, path: &Path) {
-        // Both names have this text, which most paths lack.
-        let may_be =
-            |it: &Path| it.as_os_str().as_encoded_bytes().windows(3).any(|it| it == b"pyc");
-        if !may_be(named) && !may_be(path) {
-            return;
-        }
         let is_pyc = path.extension().is_some_and(|it| it == "pyc");
         let cache = named.ancestors().skip(1).find(|dir| dir.ends_with("__pycache__"));
         if !is_pyc && cache.is_none() || self.is_changed(path) {

@@ -98,8 +98,7 @@ impl<'a> Compilers<'a> {
     /// that the search of the command's own files would not find a path that is in it.
     pub(super) fn on_read_by_other(&mut self, path: &Path, dirs: &BaseDirs) {
         for calls in &mut self.0 {
-            let mut unrecorded = calls.given.absolute.difference(&calls.given.recorded);
-            let may_have_path = unrecorded.any(|location| !calls.literal.contains(location));
+            let may_have_path = !calls.given.absolute.is_subset(&calls.given.recorded);
             if may_have_path && calls.written.remove(path) && path.is_file() {
                 let bytes = std::fs::read(path).unwrap_or_default();
                 if !calls.rule.is_dependency_file(path) {
