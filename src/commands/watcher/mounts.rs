@@ -24,6 +24,7 @@ impl Watcher<'_> {
         if let Some(busy) = other.into_iter().chain([path]).find(|it| observe::is_mount_point(it)) {
             return self.mark_unrecordable(Unrecordable::MountPoint(busy.to_owned()));
         }
+        // Elsewhere it may be a mount. Removed files are too many to be inputs.
         if matches!(change, Change::Rename { .. }) || is_real_dir(path) {
             self.track_one_mount(path, dir);
         }

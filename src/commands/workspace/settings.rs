@@ -5,8 +5,7 @@
 //! that may have affected it are as they were.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use memchr::memmem;
@@ -19,7 +18,6 @@ use crate::commands::key::question::Question;
 use crate::commands::key::texts::{MAX_SEARCHED_BYTES, read_text};
 use crate::commands::key::variables;
 
-const ELF_MAGIC: &[u8; 4] = b"\x7fELF";
 /// Variables that differ between any two runs, and only say where and how jobs are started.
 const SCHEDULING: [&str; 4] = ["_", "OLDPWD", "SHLVL", "PATH"];
 
@@ -132,10 +130,13 @@ impl<'a> Settings<'a> {
 
     /// Go and Rust join their texts, so a name need not be a word.
     fn suspect_in_program(&self, path: &Path) -> Option<&'a str> {
-        let mut file = is_small_file(path).then(|| File::open(path))?.ok()?;
-        let mut magic = [0; ELF_MAGIC.len()];
-        file.read_exact(&mut magic).ok().filter(|()| magic == *ELF_MAGIC)?;
-        let code = fs::read(path).ok()?;
+        if !is_small_file(path) {
+            return None;
+        }
+        let code = fs::read(path).unwrap_or_default();
+        if !code.starts_with(b"\x7fELF") {
+            return None;
+        }
         self.suspects.keys().copied().find(|name| memmem::find(&code, name.as_bytes()).is_some())
     }
 }
@@ -146,5 +147,5 @@ fn is_small_file(path: &Path) -> bool {
 
 /// Empty for anything but a text file.
 fn text_of(path: &Path) -> Vec<u8> {
-    is_small_file(path).then(|| read_text(path)).flatten().unwrap_or_default()
+    if is_small_file(path) { read_text(path).unwrap_or_default() } else { Vec::new() }
 }
