@@ -386,7 +386,7 @@ def test_a_manifest_checks_raw_files_beside_arrays(name, why):
 
 
 @pytest.mark.parametrize(
-    ("body", "why"), [("y[0] = x[id.x];", "only the first output"), ("y[id.y] = x[0];", "along x")]
+    ("body", "why"), [("y[0] = x[id.x];", "only the first output"), ("y[id.g] = x[0];", "along x")]
 )
 def test_a_doubtful_default_for_numbered_buffers_gets_a_warning(body, why):
     Path("s.wgsl").write_text(shader(body=body))
@@ -398,3 +398,40 @@ def test_a_doubtful_default_for_numbered_buffers_gets_a_warning(body, why):
 def test_a_shader_may_redefine_the_name_of_a_type():
     text = shader(body="y[id.x] = R().o.x + x[0];", more="alias vec3 = vec3f; struct R { o: vec3 }")
     assert evalmesh.gpu(text, {"x": [1]}, {"y": 1})["y"].tolist() == [1]
+
+
+@pytest.mark.parametrize("count", [70, 85])
+def test_early_returns_are_right_or_refused_on_lavapipe(count):
+    exits = "".join(f"if n == {k} {{ return {k * k}; }}" for k in range(count))
+    more = f"fn f(n: u32) -> u32 {{ {exits} return 1; }}"
+    text = shader("array<u32>", "array<u32>", "y[id.x] = f(x[id.x]);", more)
+    numbers = np.arange(count, dtype=np.uint32)
+    if count == 70:
+        same(evalmesh.gpu(text, {"x": numbers}, {"y": "x"})["y"], numbers**2)
+    else:
+        with pytest.raises(evalmesh.Error, match="counting each early `return`"):
+            evalmesh.gpu(text, {"x": numbers}, {"y": "x"})
+
+
+def write_manifest(x, y="like = 'x'"):
+    Path("m.toml").write_text(f"""shader = "s.wgsl"
+        class = "device"
+        binding = [{{ binding = 0, name = "x", kind = "input", {x} }},
+            {{ binding = 1, name = "y", kind = "output", {y} }}]
+        stage = [{{ dispatch = [{{ entry = "main", cover = "y" }}] }}]""")
+
+
+def test_a_map_checks_the_type_of_a_long_list():
+    Path("s.wgsl").write_text(shader("array<f32>", "array<f32>", more="// {}"))
+    write_manifest(f"u32 = {list(range(5000))}")
+    done = subprocess.run([PROGRAM, "map", "m.toml", ":::", "a"], capture_output=True, check=False)
+    assert b"is u32, but" in done.stderr
+
+
+def test_a_manifest_takes_an_array_for_an_only_member_and_names_a_key_without_effect():
+    Path("s.wgsl").write_text(shader("D", body="y[0] = x.a[1];", more="struct D { a: array<f32> }"))
+    np.save("x", np.float32([1, 2]))
+    write_manifest("file = 'x.npy'", "bytes = 4, times = 2")
+    done = subprocess.run([PROGRAM, "run", "m.toml"], capture_output=True, check=True)
+    same(np.load(io.BytesIO(done.stdout)), np.float32([2]))
+    assert b"m.toml:4: `times` and `over` have no effect" in done.stderr

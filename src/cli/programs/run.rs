@@ -27,7 +27,9 @@ use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
 #[cfg(unix)]
 use crate::cli::stale_node::check_accept;
-use crate::cli::{Failure, exit, logging, print_bytes, runtime};
+use crate::cli::{Failure, exit, logging, note, print_bytes, runtime};
+use crate::client::Host;
+use crate::error::{EvalError, Refusal};
 use crate::eval::Answer;
 use crate::placement::Place;
 use crate::reply::{Payload, Status, TrapCode};
@@ -211,7 +213,8 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
             live::run(&node, request, place, !args.printing.is_json()).await
         } else {
             // The standard input of a shader has been read.
-            eval_with_lazy_stdin(async |_| Ok(node.ask(request.clone()).place(place).await?)).await
+            let place = args.on.is_some().then_some(place);
+            eval_with_lazy_stdin(async |_| Ok(run_shader(&node, &request, place).await?)).await
         };
         node.close().await;
         #[cfg(feature = "gpu")]
@@ -224,6 +227,36 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
         mounts.warn_of_later_changes();
     }
     Ok(exit::of_program(answer.reply.status))
+}
+
+/// `place` is that of `--on`.
+async fn run_shader(
+    node: &Host,
+    request: &Request,
+    place: Option<Place>,
+) -> Result<Answer, EvalError> {
+    let ask = |request: &Request, place| node.ask(request.clone()).place(place);
+    let result = ask(request, place.unwrap_or(Place::Here)).await;
+    if request.options.answer_from != AnswerFrom::ComputedOnly {
+        return result;
+    }
+    let answer = match result {
+        // A node passes on by itself only the requests that a cached answer would do for.
+        Err(EvalError::Refused(Refusal::NoDevice { .. })) if place.is_none() => {
+            ask(request, Place::Anywhere).await?
+        }
+        result => result?,
+    };
+    // The first answer stays cached. Another one shows a race, or a fault of a driver.
+    let cached = ask(&request.clone().answer_from(AnswerFrom::HeldOnly), Place::Here).await;
+    if cached.is_ok_and(|cached| cached.reply.answer() != answer.reply.answer()) {
+        note!(
+            "evalmesh: this output differs from the cached one; to drop that, run \
+             `evalmesh forget {}`",
+            answer.id
+        );
+    }
+    Ok(answer)
 }
 
 /// Whether this is a native command, and not a wasm or GPU program.

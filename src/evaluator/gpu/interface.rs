@@ -48,6 +48,12 @@ pub(crate) struct Variable {
 }
 
 impl Variable {
+    /// The path of its numbers, unless it has several members.
+    #[cfg(feature = "cli")]
+    pub(crate) fn only_field(&self) -> Option<&str> {
+        if let [only] = &self.fields[..] { Some(&only.path) } else { None }
+    }
+
     #[cfg(feature = "cli")]
     pub(crate) fn has_elements_of_two_bytes(&self) -> bool {
         self.fields.iter().any(|field| field.axes.first().is_some_and(|axis| axis.stride == 2))

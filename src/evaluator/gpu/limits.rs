@@ -48,6 +48,9 @@ pub(super) const MAX_NESTING: usize = 48;
 pub(super) const MAX_OPERATORS: usize = 1024;
 /// Branches of one chain of `else if`, each of which is nested in the one before.
 pub(super) const MAX_ELSE_IFS: usize = 64;
+/// Open branches and loops of a rewritten shader on lavapipe. Its stack has 80
+/// (`LP_MAX_TGSI_NESTING` in Mesa), and the compiler and the driver add a few.
+pub(super) const MAX_LAVAPIPE_BRANCHES: u32 = 74;
 /// Loop iterations ("steps") of one invocation in one dispatch. A request may set a lower limit.
 pub(super) const MAX_STEPS: u32 = 1 << 28;
 /// Bytes of one uniform buffer, as WebGPU guarantees.

@@ -1,4 +1,5 @@
-//! Searches a shader's text for code that `shader/miscompiled` refuses or `shader/zeros` rewrites.
+//! Searches a shader's text for code that `shader/miscompiled` or `shader/branches` refuses, or
+//! that `shader/zeros` rewrites.
 //!
 //! Only a worker process may parse a shader, so this errs on the side of finding some.
 
@@ -12,6 +13,14 @@ pub(super) fn may_be_miscompiled(text: &str) -> bool {
     (may_nest_structures && has_odd_member)
         || text.contains("pack4xI8Clamp")
         || zero_values(text).next().is_some()
+        || may_nest_deeply(text)
+}
+
+/// Branches that are deeper than brackets may be need some of these words.
+fn may_nest_deeply(text: &str) -> bool {
+    const MAX_WORDS: usize = 64;
+    let words = text.split(|it| !is_of_word(it));
+    words.filter(|word| matches!(*word, "return" | "continue" | "else")).count() > MAX_WORDS
 }
 
 /// The type of each constructor without arguments, and the position of its closing parenthesis.
@@ -62,5 +71,11 @@ mod tests {
         assert_eq!(types, ["V", "array<vec2<f32>, 2>"]);
         assert!(may_be_miscompiled(text));
         assert!(may_be_miscompiled("vec3u(/* black */)"));
+    }
+
+    #[test]
+    fn many_early_exits_are_suspect() {
+        assert!(!may_be_miscompiled(&"if x { return; }".repeat(10)));
+        assert!(may_be_miscompiled(&"if x { return; }".repeat(80)));
     }
 }

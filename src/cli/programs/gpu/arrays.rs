@@ -56,7 +56,8 @@ impl GpuRun {
 
     /// Whether the checks of its inputs need their bytes.
     pub(crate) fn reads(&self, input: &[u8]) -> bool {
-        self.program.is_none() || npy::is_npy(input)
+        let is_list = |it: &BufferSpec| it.numbers.is_some() && it.bytes.as_deref() == Some(input);
+        self.program.is_none() || npy::is_npy(input) || self.buffers.iter().any(is_list)
     }
 
     /// Otherwise the program is described in full, and takes any bytes.
@@ -284,8 +285,13 @@ fn pack_for_manifest(
         };
         let variable = interface.at(binding)?;
         let value = value_of(variable, binding.name.as_str(), payload)?;
+        // A manifest has no names for members, so an array stands for the only one.
+        let path = match (&value, variable.only_field()) {
+            (Value::Array(_), Some(only)) => only,
+            _ => &variable.name,
+        };
         // This also checks the length of raw bytes.
-        let (buffer, elements) = variable.pack(&[(&variable.name, &value)])?;
+        let (buffer, elements) = variable.pack(&[(path, &value)])?;
         if let Value::Array(_) = value {
             // A manifest sizes its outputs and dispatches by bytes, and would count the padding.
             if variable.elements_in(buffer.len())?.iter().product::<usize>()

@@ -7,6 +7,7 @@
 //! Every error gives a line: that of the value if it is malformed, else that of its table.
 
 use std::io::Read;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
@@ -16,7 +17,7 @@ use super::{
     BufferSpec, ClassArg, Scalar, default_stride, read_text, resolve_buffers, usage_error,
 };
 use crate::cli::programs::files;
-use crate::cli::{Failure, exit};
+use crate::cli::{Failure, exit, note, printable};
 use crate::error::Refusal;
 use crate::evaluator::gpu::{Binding, Dispatch, GpuProgram, Groups, Kind, Part, Size, Stage};
 
@@ -117,6 +118,7 @@ pub(super) fn read(path: &Path) -> Result<(GpuProgram, Vec<BufferSpec>, ClassArg
     }
     let program = GpuProgram { shader, bindings, stages };
     program.check_parts().map_err(|(part, error)| file.at_part(part, error.into()))?;
+    file.warn_of_unused_keys();
     Ok((program, specs, class))
 }
 
@@ -163,6 +165,28 @@ impl<'a> ManifestFile<'a> {
         let manifest = toml::from_str(text)
             .map_err(|error| at(error.span().map_or(0, |span| span.start), error.message()))?;
         Ok(Self { path, bytes, manifest })
+    }
+
+    /// Version 0.1 accepted them, so they are no error.
+    fn warn_of_unused_keys(&self) {
+        let warn = |span: Range<usize>, what: &str| {
+            let path = printable(&self.path.to_string_lossy());
+            note!("evalmesh: {path}:{}: {what}", line(&self.bytes, span.start));
+        };
+        for binding in &self.manifest.bindings {
+            let BindingTable { kind, bytes, like, times, over, .. } = binding.get_ref();
+            let is_input = matches!(kind, BufferKind::Input | BufferKind::InOut);
+            if is_input && (bytes.is_some() || like.is_some()) {
+                warn(binding.span(), "an input has the size of its content, not `bytes` or `like`");
+            } else if like.is_none() && (times.is_some() || over.is_some()) {
+                warn(binding.span(), "`times` and `over` have no effect without `like`");
+            }
+        }
+        for dispatch in self.manifest.stages.iter().flat_map(|it| &it.get_ref().dispatches) {
+            if let DispatchTable { cover: None, stride: Some(_), .. } = dispatch.get_ref() {
+                warn(dispatch.span(), "`stride` has no effect without `cover`");
+            }
+        }
     }
 
     /// Converts each table. An error gets the line of its table.

@@ -154,10 +154,8 @@ fn warn_of_flat_dispatch(program: &GpuProgram) {
     let dispatches = program.stages.iter().flat_map(|stage| &stage.dispatches);
     let covering: Vec<_> =
         dispatches.filter(|it| matches!(it.groups, Groups::Cover { .. })).collect();
-    // Describing a shader starts a process. The node reports what is wrong with it.
-    let may_read_y = [".y", ".z", ".xy", "[1"].iter().any(|it| program.shader.contains(it));
+    // The node reports what is wrong with a shader that cannot be described.
     if !covering.is_empty()
-        && may_read_y
         && let Ok(interface) = describe(&program.shader)
         && let Some(flat) = covering.iter().find(|it| interface.may_read_y(&it.entry))
     {

@@ -91,7 +91,7 @@ impl Device {
         // Everything that is hashed into the device class, except the output of the probes.
         let class_input =
             format!("{COMPILER}\n{facts:?}\n{:?}\n{features:?}\n{supported:?}", adapter.features());
-        Ok(Self::new(facts.clone(), class_input, Gpu::new(device, queue, limits)))
+        Ok(Self::new(facts.clone(), class_input, Gpu::new(device, queue, limits, &facts.name)))
     }
 
     /// Runs the self-tests: shaders whose results are compared with those of the CPU. If they pass,

@@ -20,6 +20,7 @@ use std::task::{Context, Poll, Waker};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::run::{Device, Task};
+use super::limits::MAX_LAVAPIPE_BRANCHES;
 use super::report::DeviceLimits;
 use super::shader::truncate_for_error;
 use crate::error::{EvalError, LimitHit};
@@ -44,12 +45,15 @@ struct Gpu {
     device: wgpu::Device,
     queue: wgpu::Queue,
     limits: DeviceLimits,
+    /// The depth of branches beyond which its driver is known to compute wrongly.
+    max_branches: Option<u32>,
     /// Why the device cannot be used any more. `None` while it works.
     lost_reason: Arc<Mutex<Option<String>>>,
 }
 
 impl Gpu {
-    fn new(device: wgpu::Device, queue: wgpu::Queue, limits: DeviceLimits) -> Self {
+    fn new(device: wgpu::Device, queue: wgpu::Queue, limits: DeviceLimits, name: &str) -> Self {
+        let max_branches = name.contains("llvmpipe").then_some(MAX_LAVAPIPE_BRANCHES);
         let lost_reason = Arc::new(Mutex::new(None));
         let set_lost = |lost_reason: &Mutex<Option<String>>, text: String| {
             lost_reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
@@ -64,7 +68,7 @@ impl Gpu {
         device.on_uncaptured_error(Arc::new(move |error| {
             set_lost(&for_error_callback, error.to_string())
         }));
-        Self { device, queue, limits, lost_reason }
+        Self { device, queue, limits, max_branches, lost_reason }
     }
 
     /// Calls `work`. Fails if `work` does, or if wgpu reports an error meanwhile.

@@ -70,6 +70,9 @@ impl CompiledProgram {
         if is_tiled {
             shader::run_in_tiles(&mut module);
         }
+        if let Some(bound) = gpu.max_branches {
+            shader::check_branches(&module, bound)?;
+        }
         race_detector.as_ref().map_or(Ok(()), |race_detector| {
             race_detector.check_workgroup_memory(gpu.limits.workgroup_bytes)
         })?;

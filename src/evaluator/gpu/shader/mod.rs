@@ -12,6 +12,7 @@
 //! Invariant: a [`PreparedShader`] terminates, and accesses no memory outside of its buffers.
 
 mod barriers;
+mod branches;
 mod cost;
 mod describe;
 mod miscompiled;
@@ -29,6 +30,7 @@ mod zeros;
 
 use naga::{AddressSpace, ArraySize, Module, StorageAccess, TypeInner};
 
+pub(super) use self::branches::check_branches;
 pub(super) use self::describe::describe;
 pub(super) use self::nesting::check_nesting;
 pub(super) use self::races::RaceDetector;
