@@ -7,6 +7,7 @@ snapshot, in `Run.run`. The standard library's files exist only during the build
 in the snapshot too.
 """
 
+import _sqlite3
 import atexit
 import builtins
 import contextlib
@@ -21,6 +22,7 @@ import os
 import random
 import runpy
 import sys
+import textwrap
 import time
 import traceback
 import types
@@ -38,7 +40,10 @@ LEFT_OUT = {"ensurepip", "idlelib", "site-packages", "test", "tkinter", "turtled
 # Importing these costs a run nothing.
 PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "statistics", "typing")
 BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
-C_OPEN, C_SEEK, C_WRITE = io.open, os.lseek, os.write
+C_CHDIR, C_OPEN, C_SEEK, C_WRITE = os.chdir, io.open, os.lseek, os.write
+C_CONNECT = _sqlite3.connect
+# With these settings, SQLite never alternates between reading and writing adjacent parts of a file.
+SQLITE_SETTINGS = {"cache_spill": "off", "locking_mode": "normal", "temp_store": "memory"}
 
 
 class Library(importlib.abc.MetaPathFinder, importlib.abc.Loader):
@@ -116,6 +121,56 @@ def open_file(file: Any, mode: str = "r", buffering: int = -1, *rest: Any, **nam
     return (python_io["open"] if is_valid else C_OPEN)(file, mode, buffering, *rest, **named)
 
 
+def change_directory(path: Any) -> None:
+    """The C library keeps `..` and a last `/` in the name of the working directory."""
+    C_CHDIR(path)
+    C_CHDIR(os.path.normpath(os.getcwd()))
+
+
+class Connection(_sqlite3.Connection):
+    """Keeps SQLite from the C library's two positions, which would damage its files."""
+
+    def __init__(self, *arguments: Any, **named: Any) -> None:
+        super().__init__(*arguments, **named)
+        # The number is for the target of `vacuum into`, which ignores `off`.
+        statements = ["pragma cache_spill = 1000000000"]
+        statements += [f"pragma {name} = {value}" for name, value in SQLITE_SETTINGS.items()]
+        # `autocommit=False` has begun a transaction, in which the settings would not take effect.
+        if self.in_transaction:
+            statements = ["rollback", *statements, "begin"]
+        for statement in statements:
+            # A subclass may have its own `execute`.
+            _sqlite3.Cursor(self).execute(statement)
+        super().set_authorizer(keep_settings)
+
+
+def keep_settings(action: int, name: str | None, value: str | None, *_: object) -> int:
+    is_change = action == _sqlite3.SQLITE_PRAGMA and value is not None
+    if is_change and str(name).lower() in SQLITE_SETTINGS:
+        return _sqlite3.SQLITE_IGNORE
+    return _sqlite3.SQLITE_OK
+
+
+def connect(*arguments: Any, **named: Any) -> Any:
+    # `factory` is the sixth parameter.
+    default = {"factory": Connection} if len(arguments) < 6 else {}
+    return C_CONNECT(*arguments, **(default | named))
+
+
+def close_databases() -> None:
+    """Rolls back and unlocks them. A lock or journal that is left would harm the next run."""
+    connections = [it for it in gc.get_objects() if issubclass(type(it), Connection)]
+    if not connections:
+        return
+    # A cursor keeps even a closed connection open, and lets go only if it gets another one.
+    spare = C_CONNECT(":memory:")
+    for cursor in [it for it in gc.get_objects() if issubclass(type(it), _sqlite3.Cursor)]:
+        _sqlite3.Cursor.__init__(cursor, spare)
+    for connection in connections:
+        with contextlib.suppress(_sqlite3.Error):
+            Connection.close(connection)
+
+
 class Run:
     """The export `wasi:cli/run`."""
 
@@ -170,6 +225,7 @@ def execute(arguments: list[str]) -> None:
     match arguments:
         case ["-c", source, *rest]:
             name, sys.argv = "<string>", ["-c", *rest]
+            source = textwrap.dedent(source)
         case ["-m", module, *rest]:
             sys.argv = ["-m", *rest]
             forget_shadowed_modules()
@@ -229,6 +285,9 @@ def finalize_and_exit(status: int) -> None:
                 it.__del__()
             except BaseException:  # noqa: BLE001
                 traceback.print_exc()
+    # SQLite's statements are among them, and would keep their databases open.
+    del objects
+    close_databases()
     # Finalizers may have opened more files.
     opened = [it for it in gc.get_objects() if issubclass(type(it), BUFFERS)]
     flush([sys.stdout, sys.stderr, *reversed(opened)])
@@ -265,7 +324,9 @@ python_io.update({it.__name__: it for it in (*BUFFERS, io.BufferedReader, FileIO
 # Like a built-in function, a static method is not bound when a class stores it.
 vars(builtins)["open"] = vars(io)["open"] = staticmethod(open_file)
 vars(os).update(lseek=staticmethod(seek), write=staticmethod(write_all))
-vars(os).update(_exit=staticmethod(exit_now))
+vars(os).update(_exit=staticmethod(exit_now), chdir=staticmethod(change_directory))
+Connection.__module__ = "sqlite3"
+vars(_sqlite3).update(Connection=Connection, connect=staticmethod(connect))
 # The C library would count from a moment of the build.
 vars(time).update(process_time=time.monotonic, process_time_ns=time.monotonic_ns)
 for preloaded in PRELOADED:

@@ -97,6 +97,8 @@ class Interpreter(unittest.TestCase):
                     "sys.stdout = T(); print(1)")],
             ["-c", "x = None\nfor _ in range(50_000): x = [x]"],
             ["-c", "import pickle\nclass A: pass\nprint(type(pickle.loads(pickle.dumps(A()))))"],
+            ["-c", ("import os; os.makedirs('a/b'); os.chdir('a/b/'); os.chdir('..')\n"
+                    "print(os.path.basename(os.getcwd())); os.chdir('..'); os.removedirs('a/b')")],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
             with self.subTest(args):
@@ -111,6 +113,42 @@ class Interpreter(unittest.TestCase):
     def test_an_archive_that_is_left_open_is_complete(self):
         result = self.succeed("import gzip; file = gzip.open('a.gz', 'wb'); file.write(b'text')")
         self.assertEqual(gzip.decompress(result.files["a.gz"]), b"text")
+
+    def test_a_name_lookup_fails_without_a_trap(self):
+        code = "import socket\ntry: socket.getaddrinfo('a.test', 1)\nexcept OSError: print('none')"
+        self.assertEqual(self.succeed(code).stdout, b"none\n")
+
+    def test_sqlite_loses_no_update_with_a_small_cache(self):
+        code = """if 1:
+            import random, sqlite3
+            db, numbers = sqlite3.connect('t.db'), random.Random(4)
+            db.executescript('pragma cache_size = 5; pragma cache_spill = on; '
+                             'create table t(id integer primary key, text, n)')
+            db.executemany('insert into t values(?, ?, 0)', ((n, 'x' * 900) for n in range(200)))
+            db.commit()
+            for _ in range(3000):
+                db.execute('update t set n = n + 1 where id = ?', [numbers.randrange(200)])
+            db.commit()
+            print(*db.execute('select sum(n) from t'), *db.execute('pragma integrity_check'))"""
+        self.assertEqual(self.succeed(code).stdout, b"(3000,) ('ok',)\n")
+
+    def test_sqlite_leaves_no_lock_and_no_journal(self):
+        os.mkdir("db")
+        start = "import sqlite3; db = sqlite3.connect('db/t'); "
+        for code in ["db.executescript('create table t(a); insert into t values (1), (2), (3)')",
+                     "db.execute('insert into t values (4)')",
+                     "rows = db.execute('select a from t'); next(rows); db.close()",
+                     "assert db.execute('select sum(a) from t').fetchone() == (6,)"]:
+            mesh.run("run", "--dir", "db", INTERPRETER, "-c", start + code, data="a")
+            self.assertEqual(os.listdir("db"), ["t"], code)
+
+    def test_an_older_output_for_an_unchanged_input_is_named(self):
+        code = "text = open('a.txt').read().strip(); open('a.txt', 'w').write(text)"
+        for text, is_named in [(" old", False), ("new", True), ("old", False)]:
+            Path("a.txt").write_text(text)
+            options = ["--file", "a.txt", "--output-dir", "out"]
+            done = mesh.run("run", *options, INTERPRETER, "-c", code, data="a")
+            self.assertEqual(b"out/a.txt is older" in done.stderr, is_named, text)
 
     def test_warnings_follow_their_variable(self):
         self.succeed("import warnings; warnings.warn('x')", env={"PYTHONWARNINGS": "ignore"})

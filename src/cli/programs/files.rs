@@ -270,6 +270,9 @@ impl Mounts {
         let directories = self.new_directories(&names)?;
         self.write_targets(&directories, &targets)
             .map_err(|error| error.into_failure(answer.id))?;
+        if let Some(dir) = output_dir.filter(|_| !has_trapped) {
+            self.warn_of_older_outputs(dir, answer, own_files);
+        }
         if withheld > 0 {
             note!("evalmesh: the program has trapped, so {withheld} files are not written back");
         }
@@ -277,6 +280,24 @@ impl Mounts {
             note!("evalmesh: kept {}, which the program has removed or renamed", shown(&path));
         }
         Ok(unwritten)
+    }
+
+    /// A program that edits its inputs in place has no output for one that needs no change. The
+    /// output of an earlier run would then pass for this one's.
+    fn warn_of_older_outputs(&self, dir: &Path, answer: &Answer, own_files: &[NamedFile]) {
+        for NamedFile { name, path } in self.files.iter().chain(own_files) {
+            let older = dir.join(name);
+            let is_written = || answer.reply.written_files().any(|it| it.path.as_str() == name);
+            if !self.is_for_shader
+                && older.is_file()
+                && path.is_file()
+                && !is_written()
+                && fs::read(path).is_ok_and(|input| !write_back::has_content(&older, &input))
+            {
+                let name = printable(name);
+                note!("evalmesh: {} is older: the program has not changed {name}", shown(&older));
+            }
+        }
     }
 
     /// Also says where working on copies may have made a difference.

@@ -323,7 +323,7 @@ impl NewDirectory<'_> {
     }
 }
 
-fn has_content(path: &Path, bytes: &[u8]) -> bool {
+pub(super) fn has_content(path: &Path, bytes: &[u8]) -> bool {
     path.metadata().is_ok_and(|found| found.is_file() && found.len() == bytes.len() as u64)
         && fs::read(path).is_ok_and(|found| found == bytes)
 }

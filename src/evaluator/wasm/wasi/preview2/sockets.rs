@@ -44,7 +44,15 @@ pub(in super::super::super) fn with_sockets<T: HasWasi>(
                     })?;
                 }
                 ComponentItem::ComponentFunc(_) => {
-                    interface.func_new(name, |_, _, _, results| not_supported(results))?;
+                    interface.func_new(name, |mut store, _, arguments, results| {
+                        // A call that keeps a borrowed `network` ends in a trap.
+                        for argument in arguments {
+                            if let Val::Resource(borrowed) = argument {
+                                borrowed.resource_drop(&mut store)?;
+                            }
+                        }
+                        not_supported(results)
+                    })?;
                 }
                 _ => {}
             }
