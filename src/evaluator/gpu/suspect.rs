@@ -16,11 +16,11 @@ pub(super) fn may_be_miscompiled(text: &str) -> bool {
         || may_nest_deeply(text)
 }
 
-/// Branches that are deeper than brackets may be need some of these words.
+/// Each level needs a branch of its own, and lavapipe fails at 80.
 fn may_nest_deeply(text: &str) -> bool {
-    const MAX_WORDS: usize = 64;
+    const MAX_BRANCHES: usize = 70;
     let words = text.split(|it| !is_of_word(it));
-    words.filter(|word| matches!(*word, "return" | "continue" | "else")).count() > MAX_WORDS
+    words.filter(|word| matches!(*word, "if" | "case" | "default")).count() > MAX_BRANCHES
 }
 
 /// The type of each constructor without arguments, and the position of its closing parenthesis.

@@ -364,7 +364,13 @@ impl Node {
                 let why = "the new output differs from the cached one; `forget` that to get it";
                 Err((None, EvalError::Failed(why.to_owned())))
             }
-            Ok(answer) => Ok((answer, Report { node: Some(peer), limits, refusals: Vec::new() })),
+            Ok(mut answer) => {
+                // This node may have held an equal answer.
+                if !request.accepts_recorded() && request.class.is_reproducible() {
+                    answer.origin = Origin::Peer(peer);
+                }
+                Ok((answer, Report { node: Some(peer), limits, refusals: Vec::new() }))
+            }
             Err(error) => Err((Some(Setback::Lost), error)),
         }
     }

@@ -50,7 +50,7 @@ impl Node {
         }
         let Some(class) = choose(last.as_ref(), &offered).cloned() else {
             return refuse(format!(
-                "{why}; a member does after `evalmesh up` or `evalmesh devices`"
+                "{why}; a member does after `evalmesh up`, or `evalmesh devices` while its node runs"
             ));
         };
         if last.as_ref() != Some(&class) {

@@ -1,14 +1,15 @@
-//! Measures how deeply a driver nests the branches of a shader.
+//! Measures how deeply a driver may nest the branches of a shader.
 //!
-//! That is more than the text shows. Mesa inlines all calls, and has no jump for a `return` or a
-//! `continue`: what follows a statement with one goes into a further `if`. lavapipe keeps a fixed
-//! stack of open branches, and beyond it computes wrong values without an error.
+//! That is more than the text shows. Mesa inlines all calls, and has no jump for a `return`, a
+//! `continue`, or the `break` of a loop that runs only once: what follows a statement with one goes
+//! into a further `if`. lavapipe keeps a fixed stack of open branches, and beyond it computes wrong
+//! values without an error.
 
 use naga::{Block, Module, Statement};
 
 use crate::error::Refusal;
 
-/// Refuses a module that nests more than `bound` branches and loops.
+/// Refuses a module that nests more than `bound` branches and loops. Another device may run it.
 pub(in crate::evaluator::gpu) fn check_branches(
     module: &Module,
     bound: u32,
@@ -17,28 +18,37 @@ pub(in crate::evaluator::gpu) fn check_branches(
     if depth <= bound {
         return Ok(());
     }
-    Err(Refusal::Shader(format!(
-        "its branches are {depth} deep, counting each early `return` and `continue`, and this \
-         driver takes {bound}; look the values up in an array, or split the function"
-    )))
+    Err(Refusal::NoDevice {
+        wanted: format!("branches that are {depth} deep"),
+        why: format!(
+            "this driver takes {bound}, counting each early `return`, `break` and `continue`; \
+             look the values up in an array, or split the function"
+        ),
+    })
 }
 
 fn depth(module: &Module) -> u32 {
     // naga orders callees before their callers.
     let mut callees = Vec::new();
     for (_, function) in module.functions.iter() {
-        callees.push(of_block(&function.body, false, &callees).depth);
+        callees.push(of_block(&function.body, &callees).depth);
     }
     let entries = module.entry_points.iter();
-    entries.map(|entry| of_block(&entry.function.body, false, &callees).depth).max().unwrap_or(0)
+    entries.map(|entry| of_block(&entry.function.body, &callees).depth).max().unwrap_or(0)
 }
 
 /// What is known of some statements.
 #[derive(Clone, Copy, Default)]
 struct Branches {
     depth: u32,
-    may_return: bool,
-    may_continue: bool,
+    farthest_exit: Option<Exit>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Exit {
+    Break,
+    Continue,
+    Return,
 }
 
 impl Branches {
@@ -46,54 +56,51 @@ impl Branches {
     fn beside(self, other: Self) -> Self {
         Self {
             depth: self.depth.max(other.depth),
-            may_return: self.may_return || other.may_return,
-            may_continue: self.may_continue || other.may_continue,
+            farthest_exit: self.farthest_exit.max(other.farthest_exit),
         }
     }
 
-    fn deeper(self, levels: u32) -> Self {
-        Self { depth: self.depth + levels, ..self }
-    }
-
-    /// Within a loop, a `return` becomes a `break`, which needs no `if` around the rest.
-    fn nests_the_rest(self, is_in_loop: bool) -> bool {
-        self.may_continue || (self.may_return && !is_in_loop)
+    /// As seen from outside of a statement that exits up to this one do not leave.
+    fn within(self, caught: Option<Exit>) -> Self {
+        let farthest_exit = self.farthest_exit.filter(|exit| Some(*exit) > caught);
+        Self { depth: self.depth + 1, farthest_exit }
     }
 }
 
-fn of_block(block: &Block, is_in_loop: bool, callees: &[u32]) -> Branches {
-    let parts = block.iter().map(|statement| of_statement(statement, is_in_loop, callees));
-    in_sequence(parts, is_in_loop)
+fn of_block(block: &Block, callees: &[u32]) -> Branches {
+    in_sequence(block.iter().map(|statement| of_statement(statement, callees)))
 }
 
-fn in_sequence(parts: impl Iterator<Item = Branches>, is_in_loop: bool) -> Branches {
+fn in_sequence(parts: impl Iterator<Item = Branches>) -> Branches {
     let mut all = Branches::default();
     let mut open = 0;
     for part in parts {
-        all = all.beside(part.deeper(open));
-        open += u32::from(part.nests_the_rest(is_in_loop));
+        all = all.beside(Branches { depth: part.depth + open, ..part });
+        open += u32::from(part.farthest_exit.is_some());
     }
     all
 }
 
-fn of_statement(statement: &Statement, is_in_loop: bool, callees: &[u32]) -> Branches {
-    let inner = |block| of_block(block, is_in_loop, callees);
-    let none = Branches::default();
+fn of_statement(statement: &Statement, callees: &[u32]) -> Branches {
+    let inner = |block| of_block(block, callees);
+    let exit = |exit| Branches { depth: 0, farthest_exit: Some(exit) };
     match statement {
         Statement::Block(block) => inner(block),
-        Statement::If { accept, reject, .. } => inner(accept).beside(inner(reject)).deeper(1),
+        Statement::If { accept, reject, .. } => inner(accept).beside(inner(reject)).within(None),
         // Each case becomes an `if`, and they follow each other.
         Statement::Switch { cases, .. } => {
-            in_sequence(cases.iter().map(|case| inner(&case.body).deeper(1)), is_in_loop)
+            in_sequence(cases.iter().map(|case| inner(&case.body).within(Some(Exit::Break))))
         }
         Statement::Loop { body, continuing, .. } => {
-            let both = of_block(body, true, callees).beside(of_block(continuing, true, callees));
-            Branches { may_continue: false, ..both.deeper(1) }
+            inner(body).beside(inner(continuing)).within(Some(Exit::Continue))
         }
-        Statement::Call { function, .. } => none.deeper(callees[function.index()]),
-        Statement::Return { .. } => Branches { may_return: true, ..none },
-        Statement::Continue => Branches { may_continue: true, ..none },
-        _ => none,
+        Statement::Call { function, .. } => {
+            Branches { depth: callees[function.index()], farthest_exit: None }
+        }
+        Statement::Break => exit(Exit::Break),
+        Statement::Continue => exit(Exit::Continue),
+        Statement::Return { .. } => exit(Exit::Return),
+        _ => Branches::default(),
     }
 }
 
@@ -106,9 +113,9 @@ mod tests {
         let cases = [
             ("if x > 1 { x = 1; } if x > 2 { x = 2; } if x > 3 { x = 3; }", 1),
             ("if x > 1 { return; } if x > 2 { return; } if x > 3 { x = 3; }", 3),
-            ("switch x { case 1 { x = 2; } case 2 { x = 3; } default { x = 4; } }", 1),
+            ("switch x { case 1 { x = 2; } case 2 { break; } default { x = 4; } }", 1),
             ("switch x { case 1 { return; } case 2 { return; } default { x = 4; } }", 3),
-            ("loop { if x > 1 { break; } if x > 2 { return; } if x > 3 { x = 3; } }", 2),
+            ("loop { if x > 1 { break; } if x > 2 { return; } if x > 3 { x = 3; } }", 4),
             ("loop { if x > 1 { continue; } if x > 2 { continue; } if x > 3 { break; } }", 4),
             ("loop { if x > 1 { return; } } loop { if x > 2 { return; } }", 3),
             ("loop { if x > 1 { continue; } break; } if x > 2 { if x > 3 { x = 3; } }", 2),
