@@ -11,6 +11,7 @@ import _sqlite3
 import atexit
 import builtins
 import contextlib
+import functools
 import gc
 import importlib.abc
 import importlib.util
@@ -28,6 +29,7 @@ import traceback
 import types
 import warnings
 import zlib
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from typing import Any
@@ -41,12 +43,14 @@ LEFT_OUT = {"ensurepip", "idlelib", "site-packages", "test", "tkinter", "turtled
 PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "statistics", "typing")
 BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 C_CHDIR, C_OPEN, C_SEEK, C_WRITE = os.chdir, io.open, os.lseek, os.write
-C_CONNECT = _sqlite3.connect
+C_CONNECT, C_OPEN_DESCRIPTOR = _sqlite3.connect, os.open
+# Stands for the standard library in `sys.path`. No directory of a request has this name.
+LIBRARY_ENTRY = "/.evalmesh-mounts/lib"
 # With these settings, SQLite never alternates between reading and writing adjacent parts of a file.
 SQLITE_SETTINGS = {"cache_spill": "off", "locking_mode": "normal", "temp_store": "memory"}
 
 
-class Library(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+class Library(importlib.abc.Loader):
     """Imports the standard library from compiled code in memory."""
 
     def __init__(self, root: Path) -> None:
@@ -56,8 +60,15 @@ class Library(importlib.abc.MetaPathFinder, importlib.abc.Loader):
             if parts[0] not in LEFT_OUT:
                 code = marshal.dumps(compile(path.read_bytes(), path, "exec"))
                 self.modules[".".join(parts).removesuffix(".__init__")] = path, zlib.compress(code)
+        self.packages = {str(path.parent) for path, _ in self.modules.values()} - {str(root)}
 
-    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+    def finder(self, entry: str) -> Any:
+        """A hook for `sys.path_hooks`, so that the library has its usual place in the search."""
+        if entry != LIBRARY_ENTRY and entry not in self.packages:
+            raise ImportError
+        return self
+
+    def find_spec(self, name: str, target: object = None) -> ModuleSpec | None:
         if name not in self.modules:
             return None
         file, _ = self.modules[name]
@@ -79,9 +90,8 @@ class FileIO(io.FileIO):
 
     def __init__(self, file: Any, mode: str = "r", closefd: bool = True,
                  opener: Any = None) -> None:
-        super().__init__(
-            file, mode, closefd, lambda path, flags: (opener or os.open)(path, flags & ~os.O_APPEND)
-        )
+        opener = opener or C_OPEN_DESCRIPTOR
+        super().__init__(file, mode, closefd, lambda path, how: opener(path, how & ~os.O_APPEND))
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         self.seekable()  # fails if the file is closed
@@ -141,20 +151,26 @@ class Connection(_sqlite3.Connection):
         for statement in statements:
             # A subclass may have its own `execute`.
             _sqlite3.Cursor(self).execute(statement)
-        super().set_authorizer(keep_settings)
+        Connection.set_authorizer(self, None)
 
+    def set_authorizer(self, authorizer_callback: Any) -> None:
+        def authorize(action: int, name: str | None, value: str | None, *rest: object) -> Any:
+            verdict = _sqlite3.SQLITE_OK
+            if authorizer_callback is not None:
+                verdict = authorizer_callback(action, name, value, *rest)
+            is_change = action == _sqlite3.SQLITE_PRAGMA and value is not None
+            if verdict == _sqlite3.SQLITE_OK and is_change and str(name).lower() in SQLITE_SETTINGS:
+                return _sqlite3.SQLITE_IGNORE
+            return verdict
 
-def keep_settings(action: int, name: str | None, value: str | None, *_: object) -> int:
-    is_change = action == _sqlite3.SQLITE_PRAGMA and value is not None
-    if is_change and str(name).lower() in SQLITE_SETTINGS:
-        return _sqlite3.SQLITE_IGNORE
-    return _sqlite3.SQLITE_OK
+        super().set_authorizer(authorize)
 
 
 def connect(*arguments: Any, **named: Any) -> Any:
     # `factory` is the sixth parameter.
-    default = {"factory": Connection} if len(arguments) < 6 else {}
-    return C_CONNECT(*arguments, **(default | named))
+    if len(arguments) < 6:
+        named.setdefault("factory", Connection)
+    return C_CONNECT(*arguments, **named)
 
 
 def close_databases() -> None:
@@ -178,7 +194,8 @@ class Run:
         # The snapshot has the variables, paths and random state of the build.
         os.environ.clear()
         os.environ.update(environment.get_environment())
-        sys.path[:] = ["", *filter(None, os.environ.get("PYTHONPATH", "").split(":"))]
+        given = os.environ.get("PYTHONPATH")
+        sys.path[:] = ["", *map(os.path.abspath, given.split(":") if given else []), LIBRARY_ENTRY]
         random.seed()
         # The code may have a module of this name.
         del sys.modules[__name__]
@@ -192,30 +209,49 @@ class Run:
             vars(sys).update({name: new, f"__{name}__": new})
         sys.warnoptions[:] = filter(None, os.environ.get("PYTHONWARNINGS", "").split(","))
         vars(warnings)["_processoptions"](sys.warnoptions)
-        finalize_and_exit(exit_status(environment.get_arguments()[1:]))
+        status = 1
+        try:
+            status = exit_status(environment.get_arguments()[1:])
+            finalize()
+        finally:
+            exit_now(status)
 
 
 def exit_status(arguments: list[str]) -> int:
     try:
-        execute(arguments)
+        try:
+            execute(arguments)
+        except SystemExit:
+            raise
+        except BaseException as error:  # noqa: BLE001
+            report(error)
+            return 1
+    # An `excepthook` may exit too.
     except SystemExit as end:
         if end.code is None or isinstance(end.code, int):
             return end.code or 0
-        print(end.code, file=sys.stderr)
-        return 1
-    except BaseException as error:  # noqa: BLE001
-        frames = error.__traceback__
-        while frames and frames.tb_frame.f_globals is globals():
-            frames = frames.tb_next
-        # Hides `open_file` and the like, which stand for functions in C.
-        last = frames
-        while last and last.tb_next:
-            if last.tb_next.tb_frame.f_globals is globals():
-                last.tb_next = None
-            last = last.tb_next
-        sys.excepthook(type(error), error.with_traceback(frames), frames)
+        with contextlib.suppress(BaseException):
+            print(end.code, file=sys.stderr or sys.__stderr__)
         return 1
     return 0
+
+
+def report(error: BaseException) -> None:
+    frames = error.__traceback__
+    while frames and frames.tb_frame.f_globals is globals():
+        frames = frames.tb_next
+    # Hides `open_file` and the like, which stand for functions in C.
+    last = frames
+    while last and last.tb_next:
+        if last.tb_next.tb_frame.f_globals is globals():
+            last.tb_next = None
+        last = last.tb_next
+    try:
+        sys.excepthook(type(error), error.with_traceback(frames), frames)
+    except SystemExit:
+        raise
+    except BaseException as second:  # noqa: BLE001
+        sys.__excepthook__(type(second), second, second.__traceback__)
 
 
 def execute(arguments: list[str]) -> None:
@@ -225,9 +261,11 @@ def execute(arguments: list[str]) -> None:
     match arguments:
         case ["-c", source, *rest]:
             name, sys.argv = "<string>", ["-c", *rest]
-            source = textwrap.dedent(source)
+            # Even without a margin, `dedent` would empty the blank lines of a string.
+            if all(line[0] in " \t" for line in source.split("\n") if line):
+                source = textwrap.dedent(source)
         case ["-m", module, *rest]:
-            sys.argv = ["-m", *rest]
+            sys.argv, sys.path[0] = ["-m", *rest], os.getcwd()
             forget_shadowed_modules()
             vars(runpy)["_run_module_as_main"](module)
             return
@@ -241,9 +279,11 @@ def execute(arguments: list[str]) -> None:
             print(f"cannot run {arguments[0]!r}\n{USAGE}", file=sys.stderr)
             sys.exit(2)
     forget_shadowed_modules()
-    # Lets tracebacks show the lines of code that is in no file.
-    linecache.cache[name] = len(source), None, source.splitlines(keepends=True), name
-    exec(compile(source, name, "exec"), vars(main))  # noqa: S102
+    code = compile(source, name, "exec")
+    if name.startswith("<"):
+        # As in CPython, this lets tracebacks show the lines of code that is in no file.
+        vars(linecache)["_register_code"](code, source, name)
+    exec(code, vars(main))  # noqa: S102
 
 
 def forget_shadowed_modules() -> None:
@@ -257,19 +297,19 @@ def forget_shadowed_modules() -> None:
             continue
         spec = PathFinder.find_spec(name)
         # A directory without `__init__.py` has no origin, and hides nothing.
-        if spec and spec.origin:
+        if spec and spec.origin and not isinstance(spec.loader, Library):
             for loaded in [it for it in sys.modules if it.partition(".")[0] == name]:
                 del sys.modules[loaded]
 
 
-def finalize_and_exit(status: int) -> None:
+def finalize() -> None:
     """Runs all finalizers, so that files that are still open lose no data.
 
     Nothing is freed: finalizers see all variables, and deep structures need no stack.
     """
     atexit._run_exitfuncs()
     warnings.simplefilter("ignore", ResourceWarning)
-    flush([sys.stdout, sys.stderr])
+    flush(standard_streams())
     # The collector lists only the objects of this run, since those of the build are frozen.
     objects = gc.get_objects()
     classes = {id(it): it for it in map(type, objects)}
@@ -283,15 +323,15 @@ def finalize_and_exit(status: int) -> None:
         for it in group:
             try:
                 it.__del__()
-            except BaseException:  # noqa: BLE001
-                traceback.print_exc()
-    # SQLite's statements are among them, and would keep their databases open.
-    del objects
-    close_databases()
+            except BaseException as error:  # noqa: BLE001
+                sys.__excepthook__(type(error), error, error.__traceback__)
     # Finalizers may have opened more files.
     opened = [it for it in gc.get_objects() if issubclass(type(it), BUFFERS)]
-    flush([sys.stdout, sys.stderr, *reversed(opened)])
-    exit_now(status)
+    flush([*standard_streams(), *reversed(opened)])
+
+
+def standard_streams() -> list[Any]:
+    return [vars(sys).get("stdout"), vars(sys).get("stderr")]
 
 
 def exit_order(value: object) -> int:
@@ -313,20 +353,44 @@ def flush(files: list[Any]) -> None:
 
 def exit_now(status: int) -> None:
     """The C library's `_exit` knows only 0 and 1."""
+    close_databases()
     exit.exit_with_code(status % 256)
 
 
-sys.meta_path.append(Library(Path(traceback.__file__).parent))
+class Builtin:
+    """Like a function in C, it is not bound when a class stores it, and is pickled by its name."""
+
+    def __init__(self, original: Any, function: Callable[..., Any]) -> None:
+        self.function = function
+        functools.update_wrapper(self, original)
+
+    def __call__(self, /, *arguments: Any, **named: Any) -> Any:
+        return self.function(*arguments, **named)
+
+    def __reduce__(self) -> str:
+        return str(vars(self)["__name__"])
+
+
+def replace(module: types.ModuleType, name: str, function: Callable[..., Any]) -> None:
+    builtin = Builtin(getattr(module, name), function)
+    builtin.__module__ = module.__name__
+    setattr(module, name, builtin)
+
+
+sys.path_hooks.insert(0, Library(Path(traceback.__file__).parent).finder)
 # A private copy of the library's `open` in Python, which takes its classes from these variables.
 python_io = vars(importlib.import_module("_pyio"))
 del sys.modules["_pyio"]
 python_io.update({it.__name__: it for it in (*BUFFERS, io.BufferedReader, FileIO)})
-# Like a built-in function, a static method is not bound when a class stores it.
-vars(builtins)["open"] = vars(io)["open"] = staticmethod(open_file)
-vars(os).update(lseek=staticmethod(seek), write=staticmethod(write_all))
-vars(os).update(_exit=staticmethod(exit_now), chdir=staticmethod(change_directory))
+replace(io, "open", open_file)
+vars(builtins)["open"] = io.open
+replace(os, "lseek", seek)
+replace(os, "write", write_all)
+replace(os, "chdir", change_directory)
+replace(os, "_exit", exit_now)
+replace(_sqlite3, "connect", connect)
 Connection.__module__ = "sqlite3"
-vars(_sqlite3).update(Connection=Connection, connect=staticmethod(connect))
+vars(_sqlite3)["Connection"] = Connection
 # The C library would count from a moment of the build.
 vars(time).update(process_time=time.monotonic, process_time_ns=time.monotonic_ns)
 for preloaded in PRELOADED:
@@ -337,3 +401,5 @@ sys.dont_write_bytecode = True
 # Keeps the collector from writing to the snapshot's pages, which each run would have to copy.
 gc.collect()
 gc.freeze()
+# The exit would not find the files that the code freezes.
+replace(gc, "freeze", lambda: None)

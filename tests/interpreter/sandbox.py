@@ -99,6 +99,11 @@ class Interpreter(unittest.TestCase):
             ["-c", "import pickle\nclass A: pass\nprint(type(pickle.loads(pickle.dumps(A()))))"],
             ["-c", ("import os; os.makedirs('a/b'); os.chdir('a/b/'); os.chdir('..')\n"
                     "print(os.path.basename(os.getcwd())); os.chdir('..'); os.removedirs('a/b')")],
+            ["-c", "print(repr('''a\n\t\n'''))"],
+            ["-c", "import gc, sys; f = open('o', 'w'); f.write('x'); gc.freeze(); del sys.stdout"],
+            ["-c", "import os; os.mkdir('html'); import html; os.rmdir('html'); html.escape"],
+            ["-c", "import sys; sys.path.append(sys.path.pop(0)); import runner, statistics"],
+            ["-c", "import pickle; print(pickle.loads(pickle.dumps(open)) is open)"],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
             with self.subTest(args):
@@ -122,6 +127,7 @@ class Interpreter(unittest.TestCase):
         code = """if 1:
             import random, sqlite3
             db, numbers = sqlite3.connect('t.db'), random.Random(4)
+            db.set_authorizer(None)
             db.executescript('pragma cache_size = 5; pragma cache_spill = on; '
                              'create table t(id integer primary key, text, n)')
             db.executemany('insert into t values(?, ?, 0)', ((n, 'x' * 900) for n in range(200)))
@@ -137,6 +143,7 @@ class Interpreter(unittest.TestCase):
         start = "import sqlite3; db = sqlite3.connect('db/t'); "
         for code in ["db.executescript('create table t(a); insert into t values (1), (2), (3)')",
                      "db.execute('insert into t values (4)')",
+                     "db.execute('insert into t values (4)'); import os; os._exit(0)",
                      "rows = db.execute('select a from t'); next(rows); db.close()",
                      "assert db.execute('select sum(a) from t').fetchone() == (6,)"]:
             mesh.run("run", "--dir", "db", INTERPRETER, "-c", start + code, data="a")
@@ -149,6 +156,43 @@ class Interpreter(unittest.TestCase):
             options = ["--file", "a.txt", "--output-dir", "out"]
             done = mesh.run("run", *options, INTERPRETER, "-c", code, data="a")
             self.assertEqual(b"out/a.txt is older" in done.stderr, is_named, text)
+
+    def test_the_search_path_does_not_follow_the_working_directory(self):
+        files = {"a/m.py": "X = 1", "b/a/m.py": "X = 2"}
+        code = "import os; os.chdir('b'); import m; print(m.X)"
+        self.assertEqual(self.succeed(code, files=files, env={"PYTHONPATH": "a"}).stdout, b"1\n")
+
+    def test_a_traceback_shows_the_line_of_an_indented_snippet(self):
+        result = evalmesh.run(INTERPRETER, ["-c", "  text = ''\n  text + 1"])
+        self.assertIn(b"line 2, in <module>\n    text + 1\n", result.stderr)
+
+    def test_a_mount_point_keeps_all_files_from_being_written(self):
+        os.mkdir("w")
+        for name in ["w/a", "w/z"]:
+            Path(name).write_text("old")
+        subprocess.run(["mount", "--bind", "w/z", "w/z"], check=True)
+        self.addCleanup(subprocess.run, ["umount", "w/z"], check=True)
+        code = "for name in 'az': open('w/' + name, 'w').write('new')"
+        done = mesh.attempt("run", "--dir", "w", INTERPRETER, "-c", code, data="a")
+        self.assertIn(b"mount point", done.stderr)
+        self.assertEqual((done.returncode, Path("w/a").read_text()), (125, "old"))
+
+    def test_an_edit_of_the_file_on_standard_input_is_kept(self):
+        Path("n").write_text("old")
+        code = "print('x' * (1 << 20)); open('n', 'w').write('new')"
+        line = [mesh.binary, "run", "--output-dir", ".", INTERPRETER, "-c", code]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        with open("n") as file, subprocess.Popen(line, stdin=file, **pipes) as run:
+            # The run waits for this reader.
+            run.stdout.read(1)
+            Path("n").write_text("edited")
+            run.stdout.read()
+        self.assertEqual((run.returncode, Path("n").read_text()), (125, "edited"))
+
+    def test_an_exit_in_the_excepthook_loses_no_data(self):
+        code = "f = open('o', 'w'); f.write('x'); sys.excepthook = lambda *_: sys.exit(5); 1 / 0"
+        result = evalmesh.run(INTERPRETER, ["-c", f"import sys; {code}"])
+        self.assertEqual((result.status, result.files), (5, {"o": b"x"}))
 
     def test_warnings_follow_their_variable(self):
         self.succeed("import warnings; warnings.warn('x')", env={"PYTHONWARNINGS": "ignore"})
@@ -189,7 +233,7 @@ class Interpreter(unittest.TestCase):
 
 
 if __name__ == "__main__":
-    enter_namespaces()
+    enter_namespaces("--mount")
     with tempfile.TemporaryDirectory() as work:
         mesh = Mesh(binary_under_test(), work)
         os.chdir(mesh.project)

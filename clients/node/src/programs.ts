@@ -180,6 +180,9 @@ function requestOf(
     // JSON has no NaN, and `null` would mean the default.
     if (Number.isNaN(options[name])) throw new TypeError(`\`${name}\` is not a number`);
   }
+  if (options.memory === Infinity || options.output === Infinity) {
+    throw new TypeError("`memory` and `output` must be finite");
+  }
   const common = snapshot(options);
   const listed = inputs && listOf(inputs);
   const dirs = byName("dirs", options.dirs, absolute);

@@ -24,6 +24,7 @@ test("files go in and out, with and without blocking", async () => {
     deepEqual(runSync(COMPRESS, { args, ...given }).files, { b: content });
   }
   throws(() => runSync(COMPRESS, { files: new Map() as never }), TypeError);
+  throws(() => runSync(COMPRESS, { memory: Infinity }), /must be finite/);
 });
 
 test("a limit and a trap are errors with the output so far", async () => {

@@ -187,6 +187,15 @@ impl Mounts {
         Ok(complete.request)
     }
 
+    /// Protects the file of `run < FILE` like one of `--file`. It has no name in the program.
+    pub(crate) fn note_stdin(&mut self) {
+        if let Ok(path) = fs::canonicalize("/dev/stdin")
+            && path.is_file()
+        {
+            self.files.push(NamedFile { name: String::new(), path });
+        }
+    }
+
     /// The innermost mount that contains a file, and the file's path relative to it.
     fn find<'a>(&self, file_name: &'a str) -> Option<(&Mount, &'a str)> {
         let relative = |mount: &'_ Mount| match mount.name.as_str() {
@@ -294,8 +303,7 @@ impl Mounts {
                 && !is_written()
                 && fs::read(path).is_ok_and(|input| !write_back::has_content(&older, &input))
             {
-                let name = printable(name);
-                note!("evalmesh: {} is older: the program has not changed {name}", shown(&older));
+                note!("evalmesh: {} is older: this run has no such output", shown(&older));
             }
         }
     }

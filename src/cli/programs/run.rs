@@ -181,6 +181,7 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
     args.refuse_command_options()?;
     let mut mounts = files::parse_mounts(&args.dirs, &args.read_only_dirs)?;
     let (request, shader) = build_request(args, &args.command[1..], &args.files, &mut mounts)?;
+    mounts.note_stdin();
     #[cfg(feature = "gpu")]
     let request = match &shader.run {
         Some(run) if run.takes_stdin() && !io::stdin().is_terminal() => {

@@ -142,7 +142,10 @@ fn stage_and_rename(
             return Err(WriteError::Changed { path: target.path(), written });
         }
         // A rename leaves the targets of symlinks and hard links untouched.
-        temporary.persist(path).map_err(|it| WriteError::Failed(target.path(), it.error))?;
+        if let Err(failure) = temporary.persist(path) {
+            let why = format!("{}; {written} other files are written", failure.error);
+            return Err(WriteError::Failed(target.path(), io::Error::other(why)));
+        }
     }
     Ok(written_twice)
 }
@@ -199,6 +202,8 @@ impl Target<'_> {
         {
             return Ok(None);
         }
+        #[cfg(target_os = "linux")]
+        check_replaceable(path)?;
         // A rename asks only for the permissions of the directory.
         #[cfg(unix)]
         if old.is_some() && !matches!(self.replaces, Replaces::Anything) {
@@ -273,6 +278,29 @@ impl Target<'_> {
         }
         plain
     }
+}
+
+/// Fails where a rename would, so that this is known before any file is replaced.
+#[cfg(target_os = "linux")]
+fn check_replaceable(path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::MetadataExt;
+
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
+    const STICKY: u32 = 0o1000;
+    let Ok(file) = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::UID) else {
+        return Ok(());
+    };
+    let fixed = StatxAttributes::MOUNT_ROOT | StatxAttributes::APPEND | StatxAttributes::IMMUTABLE;
+    if file.stx_attributes.intersects(fixed) {
+        return Err(io::Error::other("it is a mount point, append-only or immutable"));
+    }
+    let directory = path.with_file_name("").metadata()?;
+    let user = rustix::process::geteuid().as_raw();
+    if directory.mode() & STICKY != 0 && ![0, file.stx_uid, directory.uid()].contains(&user) {
+        return Err(io::Error::other("in its directory only its owner may replace it"));
+    }
+    Ok(())
 }
 
 #[cfg(unix)]

@@ -362,4 +362,4 @@ def _data(data: str | bytes) -> bytes:
 def _list(args: Sequence[str]) -> list[str]:
     if isinstance(args, str):
         raise TypeError("`args` must be a list of strings")
-    return list(args)
+    return [os.fspath(it) for it in args]
