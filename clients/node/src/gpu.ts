@@ -117,7 +117,8 @@ function requestOf(
   if (unknown !== undefined) {
     throw invalid(unknown, "is none of entry, grid, groups, deviceClass, timeout and on");
   }
-  if (Symbol.iterator in Object(outputs)) throw invalid("outputs", "must be a plain object");
+  if (!isPlain(outputs)) throw invalid("outputs", "must be a plain object");
+  if (Number.isNaN(timeout)) throw invalid("timeout", "is not a number");
   const shapeOf = (name: string, it: Shape) => (typeof it === "string" ? it : lengths(name, it));
   const shapes = Object.entries(outputs).map(([name, it]) => [name, shapeOf(name, it)] as const);
   return {
@@ -131,6 +132,13 @@ function requestOf(
     groups: groups === undefined ? undefined : lengths("groups", groups),
     class: deviceClass,
   };
+}
+
+/** Anything else, such as a promise, may have no entries although it stands for some. */
+function isPlain(value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return false;
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
 function invalid(name: string, why: string): EvalmeshError {
@@ -149,7 +157,7 @@ function readShader(path: string): Buffer {
 }
 
 async function send(request: object, given: GpuInputs): Promise<GpuResult> {
-  if (Symbol.iterator in Object(given)) throw invalid("inputs", "must be a plain object");
+  if (!isPlain(given)) throw invalid("inputs", "must be a plain object");
   const inputs: Record<string, object> = {};
   for (const [name, array] of Object.entries(given).flatMap((it) => encode(...it))) {
     if (Object.hasOwn(inputs, name)) throw invalid(name, "is given twice");

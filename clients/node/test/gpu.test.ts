@@ -49,6 +49,7 @@ test("a shader takes and returns typed arrays", { skip }, async () => {
   await assert.rejects(gpu(halves, { p, x: x.data }, { y: 1 }), /it is uint16/);
   await assert.rejects(gpu(halves, { p, x }, { y: 1.5 }), /`y` needs whole/);
   await assert.rejects(gpu(halves, { p, x: { ...x, shape: [-1] } }), /`x` needs whole/);
+  await assert.rejects(gpu(halves, Promise.resolve({ p, x }) as never), /must be a plain object/);
   const options = { entry: "main", class: "device" };
   await assert.rejects(gpu(halves, { p, x }, { y: 1 }, options), /`class` is none of/);
 });

@@ -402,7 +402,9 @@ def test_a_shader_may_redefine_the_name_of_a_type():
 
 @pytest.mark.parametrize("count", [70, 85])
 def test_early_returns_are_right_or_refused_on_lavapipe(count):
-    exits = "".join(f"if n == {k} {{ return {k * k}; }}" for k in range(count))
+    cases = [f"case {k} {{ return {k * k}; }}" for k in range(count)]
+    halves = ["".join(cases[:40]), "".join(cases[40:])]
+    exits = "".join(f"switch n {{ {half} default {{}} }}" for half in halves)
     more = f"fn f(n: u32) -> u32 {{ {exits} return 1; }}"
     text = shader("array<u32>", "array<u32>", "y[id.x] = f(x[id.x]);", more)
     numbers = np.arange(count, dtype=np.uint32)

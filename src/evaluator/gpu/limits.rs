@@ -53,6 +53,8 @@ pub(super) const MAX_ELSE_IFS: usize = 64;
 pub(super) const MAX_LAVAPIPE_BRANCHES: u32 = 74;
 /// Loop iterations ("steps") of one invocation in one dispatch. A request may set a lower limit.
 pub(super) const MAX_STEPS: u32 = 1 << 28;
+/// Uniform buffers of one shader, as WebGPU guarantees.
+pub(super) const MAX_UNIFORM_BINDINGS: usize = 12;
 /// Bytes of one uniform buffer, as WebGPU guarantees.
 pub(super) const MAX_UNIFORM_BYTES: u64 = 64 * 1024;
 /// Members of one variable that takes arrays. Nested structures can have exponentially many.

@@ -259,14 +259,15 @@ fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Re
             why: format!("the shader has {resource}, and nothing is bound to it"),
         });
     }
-    let storage = resources.iter().filter(|resource| resource.access != Access::Uniform).count();
-    if storage > limits::MAX_STORAGE_BINDINGS {
-        let bound = limits::MAX_STORAGE_BINDINGS as u64;
-        return Err(Refusal::TooLarge {
-            rule: "storage buffers".to_owned(),
-            found: storage as u64,
-            bound,
-        });
+    let uniforms = resources.iter().filter(|resource| resource.access == Access::Uniform).count();
+    for (rule, found, bound) in [
+        ("storage buffers", resources.len() - uniforms, limits::MAX_STORAGE_BINDINGS),
+        ("uniform buffers", uniforms, limits::MAX_UNIFORM_BINDINGS),
+    ] {
+        if found > bound {
+            let rule = rule.to_owned();
+            return Err(Refusal::TooLarge { rule, found: found as u64, bound: bound as u64 });
+        }
     }
     let find_variable = |binding: &Binding| {
         let refuse = |why: &str| Refusal::Binding {

@@ -42,6 +42,9 @@ fn depth(module: &Module) -> u32 {
 struct Branches {
     depth: u32,
     farthest_exit: Option<Exit>,
+    /// For each kind of exit, the branches that stay open for what follows. Which of them a driver
+    /// closes depends on its optimizations, so all count.
+    open: [u32; 3],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,55 +55,59 @@ enum Exit {
 }
 
 impl Branches {
-    /// Of statements that lie side by side.
-    fn beside(self, other: Self) -> Self {
+    /// With statements that run instead of these.
+    fn or(self, other: Self) -> Self {
         Self {
             depth: self.depth.max(other.depth),
             farthest_exit: self.farthest_exit.max(other.farthest_exit),
+            open: std::array::from_fn(|exit| self.open[exit] + other.open[exit]),
         }
     }
 
+    /// With statements that run after these.
+    fn then(self, next: Self) -> Self {
+        self.or(Self { depth: next.depth + self.open.iter().sum::<u32>(), ..next })
+    }
+
+    /// As seen from outside of a branch or loop that has these statements.
+    fn nested(mut self) -> Self {
+        if let Some(exit) = self.farthest_exit {
+            self.open[exit as usize] += 1;
+        }
+        Self { depth: self.depth + 1, ..self }
+    }
+
     /// As seen from outside of a statement that exits up to this one do not leave.
-    fn within(self, caught: Option<Exit>) -> Self {
-        let farthest_exit = self.farthest_exit.filter(|exit| Some(*exit) > caught);
-        Self { depth: self.depth + 1, farthest_exit }
+    fn catching(mut self, caught: Exit) -> Self {
+        self.open[..=caught as usize].fill(0);
+        Self { farthest_exit: self.farthest_exit.filter(|exit| *exit > caught), ..self }
     }
 }
 
 fn of_block(block: &Block, callees: &[u32]) -> Branches {
-    in_sequence(block.iter().map(|statement| of_statement(statement, callees)))
-}
-
-fn in_sequence(parts: impl Iterator<Item = Branches>) -> Branches {
-    let mut all = Branches::default();
-    let mut open = 0;
-    for part in parts {
-        all = all.beside(Branches { depth: part.depth + open, ..part });
-        open += u32::from(part.farthest_exit.is_some());
-    }
-    all
+    let parts = block.iter().map(|statement| of_statement(statement, callees));
+    parts.fold(Branches::default(), Branches::then)
 }
 
 fn of_statement(statement: &Statement, callees: &[u32]) -> Branches {
     let inner = |block| of_block(block, callees);
-    let exit = |exit| Branches { depth: 0, farthest_exit: Some(exit) };
+    let none = Branches::default();
     match statement {
         Statement::Block(block) => inner(block),
-        Statement::If { accept, reject, .. } => inner(accept).beside(inner(reject)).within(None),
+        Statement::If { accept, reject, .. } => inner(accept).or(inner(reject)).nested(),
         // Each case becomes an `if`, and they follow each other.
         Statement::Switch { cases, .. } => {
-            in_sequence(cases.iter().map(|case| inner(&case.body).within(Some(Exit::Break))))
+            let cases = cases.iter().map(|case| inner(&case.body).catching(Exit::Break).nested());
+            cases.fold(none, Branches::then)
         }
         Statement::Loop { body, continuing, .. } => {
-            inner(body).beside(inner(continuing)).within(Some(Exit::Continue))
+            inner(body).then(inner(continuing)).catching(Exit::Continue).nested()
         }
-        Statement::Call { function, .. } => {
-            Branches { depth: callees[function.index()], farthest_exit: None }
-        }
-        Statement::Break => exit(Exit::Break),
-        Statement::Continue => exit(Exit::Continue),
-        Statement::Return { .. } => exit(Exit::Return),
-        _ => Branches::default(),
+        Statement::Call { function, .. } => Branches { depth: callees[function.index()], ..none },
+        Statement::Break => Branches { farthest_exit: Some(Exit::Break), ..none },
+        Statement::Continue => Branches { farthest_exit: Some(Exit::Continue), ..none },
+        Statement::Return { .. } => Branches { farthest_exit: Some(Exit::Return), ..none },
+        _ => none,
     }
 }
 
@@ -117,7 +124,10 @@ mod tests {
             ("switch x { case 1 { return; } case 2 { return; } default { x = 4; } }", 3),
             ("loop { if x > 1 { break; } if x > 2 { return; } if x > 3 { x = 3; } }", 4),
             ("loop { if x > 1 { continue; } if x > 2 { continue; } if x > 3 { break; } }", 4),
-            ("loop { if x > 1 { return; } } loop { if x > 2 { return; } }", 3),
+            ("loop { if x > 1 { return; } } loop { if x > 2 { return; } }", 4),
+            ("{ if x > 1 { return; } if x > 2 { return; } } if x > 3 { x = 3; }", 3),
+            ("switch x { case 1 { return; } default { return; } } f();", 4),
+            ("loop { if x > 1 { break; } if x > 2 { break; } continuing { f(); } }", 5),
             ("loop { if x > 1 { continue; } break; } if x > 2 { if x > 3 { x = 3; } }", 2),
             ("if x > 1 { f(); } f();", 3),
         ];

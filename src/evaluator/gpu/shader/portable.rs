@@ -125,7 +125,7 @@ fn check_function(
         // naga represents `atomicLoad` as an ordinary load through a pointer to an atomic.
         if let Expression::Load { pointer } = expression
             && let TypeInner::Pointer { base, .. } = info[*pointer].ty.inner_with(&module.types)
-            && matches!(module.types[*base].inner, TypeInner::Atomic(_))
+            && has_atomic(module, *base)
         {
             atomics.add(atomic_variable(function, *pointer)?, AtomicOp::Load);
         }
@@ -166,6 +166,21 @@ fn check_function(
     outcome.map(|()| atomics)
 }
 
+/// WGSL forbids copying an array or structure of atomics, but naga accepts it.
+fn has_atomic(module: &Module, ty: Handle<naga::Type>) -> bool {
+    let mut pending = BTreeSet::from([ty]);
+    // Members come before the types that have them, so each type is visited once.
+    while let Some(ty) = pending.pop_last() {
+        match &module.types[ty].inner {
+            TypeInner::Atomic(_) => return true,
+            TypeInner::Array { base, .. } => pending.extend([base]),
+            TypeInner::Struct { members, .. } => pending.extend(members.iter().map(|it| it.ty)),
+            _ => {}
+        }
+    }
+    false
+}
+
 /// Checks a statement. Adds its operands to `used_expressions`, and its atomic operation to
 /// `atomics`.
 fn check_statement(
@@ -201,7 +216,7 @@ fn check_statement(
         // `atomicStore` is an ordinary store through a pointer to an atomic.
         Statement::Store { pointer, .. } => {
             if let TypeInner::Pointer { base, .. } = info[*pointer].ty.inner_with(&module.types)
-                && matches!(module.types[*base].inner, TypeInner::Atomic(_))
+                && has_atomic(module, *base)
             {
                 atomics.add(atomic_variable(function, *pointer)?, AtomicOp::Store);
             }

@@ -160,8 +160,9 @@ impl RaceDetector {
         Refusal::ClassNotProven(match name {
             Some(name) => format!(
                 "invocations race for `{}`: one writes an element that another one accesses, \
-                 and no barrier is between them (an out-of-bounds read accesses the last \
-                 element). Let each write elements of its own, or ask for a device class",
+                 and no barrier is between them (a buffer needs `storageBarrier`; an \
+                 out-of-bounds read accesses the last element). \
+                 Let each write elements of its own, or ask for a device class",
                 super::truncate_for_error(name)
             ),
             None if code == TOO_MANY_BARRIERS => {

@@ -52,6 +52,13 @@ fn main(body: &str) -> String {
 }
 
 #[test]
+fn a_copy_of_several_atomics_is_an_operation_on_them() {
+    let text = "var<workgroup> own: array<atomic<u32>, 4>;".to_owned()
+        + &main("atomicAdd(&own[at % 2u], 1u); sums = own;");
+    assert!(portable(&text).unwrap_err().contains("different operations on the atomic `own`"));
+}
+
+#[test]
 fn integers_are_portable() {
     let bodies = [
         "b[id.x] = a[id.x] * 3u + (a[id.x] >> (id.x & 7u));",
