@@ -44,6 +44,8 @@ PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "sta
 BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 C_CHDIR, C_OPEN, C_SEEK, C_WRITE = os.chdir, io.open, os.lseek, os.write
 C_CONNECT, C_OPEN_DESCRIPTOR = _sqlite3.connect, os.open
+# Keeps these objects alive, since freeing one would call its finalizer again.
+FINALIZED: list[object] = []
 # Stands for the standard library in `sys.path`. No directory of a request has this name.
 LIBRARY_ENTRY = "/.evalmesh-mounts/lib"
 # With these settings, SQLite never alternates between reading and writing adjacent parts of a file.
@@ -317,6 +319,7 @@ def finalize() -> None:
     mortal = {key for key, it in classes.items()
               if hasattr(it, "__del__") and it is not FileIO and it.__module__ != "_io"}
     pending = [it for it in objects if id(type(it)) in mortal and not gc.is_finalized(it)]
+    FINALIZED.extend(pending)
     buffers = [it for it in reversed(objects) if issubclass(type(it), BUFFERS)]
     for _, group in itertools.groupby(sorted(pending, key=exit_order), exit_order):
         flush(buffers)

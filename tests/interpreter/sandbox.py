@@ -104,6 +104,8 @@ class Interpreter(unittest.TestCase):
             ["-c", "import os; os.mkdir('html'); import html; os.rmdir('html'); html.escape"],
             ["-c", "import sys; sys.path.append(sys.path.pop(0)); import runner, statistics"],
             ["-c", "import pickle; print(pickle.loads(pickle.dumps(open)) is open)"],
+            ["-c", ("class A:\n def __del__(self): print('end'); self.inner = None\n"
+                    "a = A(); a.inner = A()")],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
             with self.subTest(args):
@@ -165,6 +167,14 @@ class Interpreter(unittest.TestCase):
     def test_a_traceback_shows_the_line_of_an_indented_snippet(self):
         result = evalmesh.run(INTERPRETER, ["-c", "  text = ''\n  text + 1"])
         self.assertIn(b"line 2, in <module>\n    text + 1\n", result.stderr)
+
+    def test_directories_that_take_each_others_names_stay_private(self):
+        for name, mode in [("r/a", 0o700), ("r/b", 0o755), ("r/c", 0o700)]:
+            os.makedirs(name)
+            os.chmod(name, mode)
+        code = "import os\nfor old, new in 'az', 'ba', 'cb': os.rename('r/' + old, 'r/' + new)"
+        mesh.run("run", "--dir", "r", INTERPRETER, "-c", code, data="a")
+        self.assertEqual([os.stat(f"r/{name}").st_mode & 0o777 for name in "abz"], [0o700] * 3)
 
     def test_a_mount_point_keeps_all_files_from_being_written(self):
         os.mkdir("w")

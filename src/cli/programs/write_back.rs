@@ -95,6 +95,18 @@ pub(super) fn write_all(
         if result.is_ok() {
             result = stage_and_rename(targets, &mut made);
         }
+        #[cfg(unix)]
+        if result.is_ok() {
+            // All are read first, since directories may have swapped their names.
+            let modes: Vec<_> =
+                directories.iter().filter_map(NewDirectory::narrower_mode).collect();
+            for (path, mode) in modes {
+                if let Err(error) = fs::set_permissions(&path, mode) {
+                    let what = printable(&format!("cannot protect {}: {error}", path.display()));
+                    note!("evalmesh: {what}");
+                }
+            }
+        }
         if result.is_err() {
             for directory in made.iter().rev() {
                 // One that has a file by now stays.
@@ -342,12 +354,28 @@ impl NewDirectory<'_> {
     fn make(&self, made: &mut Vec<PathBuf>) -> io::Result<()> {
         let path = self.dir.join(self.name);
         make_parents(self.dir, &Path::new(self.name).join("any file"), made)?;
-        if let Some(original) = &self.moved_from {
+        // One that was there keeps its files, and so must keep protecting them.
+        if let Some(original) = &self.moved_from
+            && made.contains(&path)
+        {
             #[cfg(unix)]
             copy_owner_and_attributes(original, &File::open(&path)?)?;
             fs::set_permissions(path, original.metadata()?.permissions())?;
         }
         Ok(())
+    }
+
+    /// The mode that gives others only what both this directory and the renamed one give them.
+    /// `None` if it has that already.
+    #[cfg(unix)]
+    fn narrower_mode(&self) -> Option<(PathBuf, fs::Permissions)> {
+        use std::os::unix::fs::PermissionsExt;
+
+        let path = self.dir.join(self.name);
+        let own = path.symlink_metadata().ok().filter(fs::Metadata::is_dir)?.permissions().mode();
+        let original = self.moved_from.as_ref()?.metadata().ok()?.permissions().mode();
+        let narrower = own & (original | !0o077);
+        (narrower != own).then(|| (path, fs::Permissions::from_mode(narrower)))
     }
 }
 
