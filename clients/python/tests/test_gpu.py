@@ -437,3 +437,8 @@ def test_a_manifest_takes_an_array_for_an_only_member_and_names_a_key_without_ef
     done = subprocess.run([PROGRAM, "run", "m.toml"], capture_output=True, check=True)
     same(np.load(io.BytesIO(done.stdout)), np.float32([2]))
     assert b"m.toml:4: `times` and `over` have no effect" in done.stderr
+
+
+def test_more_workgroups_than_a_driver_counts_are_refused():
+    with pytest.raises(evalmesh.Error, match="workgroups of a dispatch"):
+        evalmesh.gpu(shader(size="1"), {"x": [1]}, {"y": 1}, groups=(2048, 2048, 1024))

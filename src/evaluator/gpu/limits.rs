@@ -29,6 +29,8 @@ pub(super) const MAX_INVOCATIONS: u64 = 1 << 36;
 /// Workgroups of one dispatch with race detection. The detector identifies an invocation in 30
 /// bits, of which 8 are for its index in the workgroup.
 pub(super) const MAX_RACE_CHECKED_WORKGROUPS: u64 = (1 << 22) - 1;
+/// Workgroups of one dispatch. The software drivers count them in 32 bits, and would skip the rest.
+pub(super) const MAX_WORKGROUPS: u64 = (1 << 31) - 1;
 /// Workgroups of one dispatch in one dimension, as WebGPU guarantees. A larger one is split.
 pub(super) const MAX_WORKGROUPS_PER_DIMENSION: u32 = 65_535;
 /// Invocations of one workgroup, as WebGPU guarantees.

@@ -48,7 +48,9 @@ impl Node {
             // The oldest peers make no offers, and only announce their classes.
             offered.extend(self.inspect(|driver| driver.fabric.offered_classes()).await?);
         }
-        let Some(class) = choose(last.as_ref(), &offered).cloned() else {
+        // A member that is named has its fastest device used, also if that is a new one.
+        let preferred = last.as_ref().filter(|_| only.is_none() || offered.is_empty());
+        let Some(class) = choose(preferred, &offered).cloned() else {
             return refuse(format!(
                 "{why}; a member does after `evalmesh up`, or `evalmesh devices` while its node runs"
             ));

@@ -21,7 +21,8 @@ pub(crate) enum Grid {
 
 const NOT_OWN: &str =
     "the shader is not seen to write just one element of this shape in each invocation";
-const ADVICE: &str = "give a `grid`: the invocations in x, y and z, or the array to cover";
+const ADVICE: &str = "give a `grid`: the invocations in x, y and z, or the array to cover with \
+                      one for each element; or `groups`, if each element takes a whole workgroup";
 
 impl Grid {
     pub(super) fn workgroups(

@@ -231,6 +231,11 @@ impl CompiledProgram {
             counts.iter().fold(1_u64, |product, count| product.saturating_mul(u64::from(*count)))
         };
         let group_count = product(&groups);
+        if group_count > limits::MAX_WORKGROUPS {
+            let rule = "workgroups of a dispatch".to_owned();
+            let bound = limits::MAX_WORKGROUPS;
+            return Err(Refusal::TooLarge { rule, found: group_count, bound }.into());
+        }
         // The race detector has a fixed number of bits to identify a workgroup.
         if self.race_detector.is_some() && group_count > limits::MAX_RACE_CHECKED_WORKGROUPS {
             let rule =

@@ -132,9 +132,10 @@ mod tests {
             ("if x > 1 { f(); } f();", 3),
         ];
         for (body, wanted) in cases {
+            // naga would add a `return` to each branch of a last statement.
             let text = format!(
                 "var<private> x: u32; fn f() {{ if x > 1 {{ if x > 2 {{ x = 0; }} }} }}
-                 @compute @workgroup_size(1) fn main() {{ {body} }}"
+                 @compute @workgroup_size(1) fn main() {{ {body} x = 0; }}"
             );
             assert_eq!(depth(&naga::front::wgsl::parse_str(&text).unwrap()), wanted, "{body}");
         }
