@@ -215,7 +215,12 @@ class Run:
         try:
             status = exit_status(environment.get_arguments()[1:])
             finalize()
+        except BaseException as error:  # noqa: BLE001
+            # The status must not claim that all has been written.
+            status = status or 120
+            sys.__excepthook__(type(error), error, error.__traceback__)
         finally:
+            flush_all()
             exit_now(status)
 
 
@@ -231,7 +236,8 @@ def exit_status(arguments: list[str]) -> int:
     # An `excepthook` may exit too.
     except SystemExit as end:
         if end.code is None or isinstance(end.code, int):
-            return end.code or 0
+            # CPython takes what fits no C `long` for -1.
+            return (end.code or 0) if abs(end.code or 0) < 1 << 63 else 255
         with contextlib.suppress(BaseException):
             print(end.code, file=sys.stderr or sys.__stderr__)
         return 1
@@ -273,6 +279,7 @@ def execute(arguments: list[str]) -> None:
             return
         case [] | ["-", *_]:
             name, source = "<stdin>", importlib.util.decode_source(sys.stdin.buffer.read())
+            main.__file__ = name
         case [file, *_] if os.path.isfile(file):
             name = main.__file__ = os.path.abspath(file)
             source = importlib.util.decode_source(Path(file).read_bytes())
@@ -317,7 +324,7 @@ def finalize() -> None:
     classes = {id(it): it for it in map(type, objects)}
     # Plain files are only flushed, so that any finalizer can write to them.
     mortal = {key for key, it in classes.items()
-              if hasattr(it, "__del__") and it is not FileIO and it.__module__ != "_io"}
+              if has_finalizer(it) and it is not FileIO and module_of(it) != "_io"}
     pending = [it for it in objects if id(type(it)) in mortal and not gc.is_finalized(it)]
     FINALIZED.extend(pending)
     buffers = [it for it in reversed(objects) if issubclass(type(it), BUFFERS)]
@@ -325,10 +332,24 @@ def finalize() -> None:
         flush(buffers)
         for it in group:
             try:
-                it.__del__()
+                type(it).__del__(it)
             except BaseException as error:  # noqa: BLE001
                 sys.__excepthook__(type(error), error, error.__traceback__)
-    # Finalizers may have opened more files.
+
+
+def has_finalizer(cls: type) -> bool:
+    """`hasattr` would run the code of a metaclass."""
+    return any("__del__" in vars(base) for base in cls.__mro__)
+
+
+def module_of(cls: type) -> str:
+    try:
+        return str(type.__getattribute__(cls, "__module__"))
+    except AttributeError:
+        return ""
+
+
+def flush_all() -> None:
     opened = [it for it in gc.get_objects() if issubclass(type(it), BUFFERS)]
     flush([*standard_streams(), *reversed(opened)])
 
@@ -339,7 +360,7 @@ def standard_streams() -> list[Any]:
 
 def exit_order(value: object) -> int:
     """Writers come before what they write to: the code's objects, streams, archives, the rest."""
-    package = type(value).__module__.partition(".")[0]
+    package = module_of(type(value)).partition(".")[0]
     if package == "builtins" or package not in sys.stdlib_module_names:
         return 0
     if isinstance(value, io.IOBase) and package != "tempfile":

@@ -106,6 +106,8 @@ class Interpreter(unittest.TestCase):
             ["-c", "import pickle; print(pickle.loads(pickle.dumps(open)) is open)"],
             ["-c", ("class A:\n def __del__(self): print('end'); self.inner = None\n"
                     "a = A(); a.inner = A()")],
+            ["-c", ("class M(type):\n def __getattr__(cls, name): raise KeyError\n"
+                    "a = M('A', (), {})(); f = open('o', 'w'); f.write('x')")],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
             with self.subTest(args):
@@ -175,6 +177,18 @@ class Interpreter(unittest.TestCase):
         code = "import os\nfor old, new in 'az', 'ba', 'cb': os.rename('r/' + old, 'r/' + new)"
         mesh.run("run", "--dir", "r", INTERPRETER, "-c", code, data="a")
         self.assertEqual([os.stat(f"r/{name}").st_mode & 0o777 for name in "abz"], [0o700] * 3)
+
+    def test_a_directory_that_is_renamed_onto_one_of_another_group_stays_private(self):
+        for name in ["g/a", "g/b"]:
+            os.makedirs(name)
+            os.chmod(name, 0o750)
+        try:
+            os.chown("g/b", -1, 1002)
+        except OSError:
+            self.skipTest("only root has a second group here")
+        code = "import os; os.rename('g/a', 'g/b')"
+        mesh.run("run", "--dir", "g", INTERPRETER, "-c", code, data="a")
+        self.assertEqual(os.stat("g/b").st_mode & 0o777, 0o700)
 
     def test_a_mount_point_keeps_all_files_from_being_written(self):
         os.mkdir("w")

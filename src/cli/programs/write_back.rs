@@ -262,13 +262,13 @@ impl Target<'_> {
         let own = moved.metadata()?.permissions();
         #[cfg(unix)]
         let own = {
-            use std::os::unix::fs::PermissionsExt;
+            use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
-            let mut mode = own.mode();
+            let (mut mode, group) = (own.mode(), moved.metadata()?.gid());
             let target = self.dir.canonicalize()?.join(self.name);
             let moved = moved.canonicalize()?;
             for left in moved.ancestors().skip(1).take_while(|it| !target.starts_with(it)) {
-                let may_search = left.metadata()?.permissions().mode();
+                let may_search = mode_for_group(left, group)?;
                 for (search, all) in [(0o010, 0o070), (0o001, 0o007)] {
                     if may_search & search == 0 {
                         mode &= !all;
@@ -333,7 +333,6 @@ fn copy_owner_and_attributes(original: &Path, file: &File) -> io::Result<()> {
     {
         use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};
 
-        const ACL: &[u8] = b"system.posix_acl_access";
         const MAX_BYTES: usize = 64 * 1024;
         // The new file may have got one from its directory.
         let _ = fremovexattr(file, ACL);
@@ -369,14 +368,32 @@ impl NewDirectory<'_> {
     /// `None` if it has that already.
     #[cfg(unix)]
     fn narrower_mode(&self) -> Option<(PathBuf, fs::Permissions)> {
-        use std::os::unix::fs::PermissionsExt;
+        use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
         let path = self.dir.join(self.name);
-        let own = path.symlink_metadata().ok().filter(fs::Metadata::is_dir)?.permissions().mode();
-        let original = self.moved_from.as_ref()?.metadata().ok()?.permissions().mode();
-        let narrower = own & (original | !0o077);
-        (narrower != own).then(|| (path, fs::Permissions::from_mode(narrower)))
+        let own = path.symlink_metadata().ok().filter(fs::Metadata::is_dir)?;
+        let original = mode_for_group(self.moved_from.as_ref()?, own.gid()).ok()?;
+        let narrower = own.mode() & (original | !0o077);
+        (narrower != own.mode()).then(|| (path, fs::Permissions::from_mode(narrower)))
     }
+}
+
+/// The mode of a file, with the rights that the members of `group` are sure to have.
+#[cfg(unix)]
+fn mode_for_group(path: &Path, group: u32) -> io::Result<u32> {
+    use std::os::unix::fs::MetadataExt;
+
+    let file = path.metadata()?;
+    // With an ACL, the group's bits are only an upper bound.
+    #[cfg(target_os = "linux")]
+    let has_acl = rustix::fs::getxattr(path, ACL, &mut [0_u8; 0][..]).is_ok();
+    #[cfg(not(target_os = "linux"))]
+    let has_acl = false;
+    if file.gid() == group && !has_acl {
+        return Ok(file.mode());
+    }
+    let of_others = file.mode() & 0o007;
+    Ok(file.mode() & (!0o070 | of_others << 3))
 }
 
 pub(super) fn has_content(path: &Path, bytes: &[u8]) -> bool {
@@ -413,6 +430,9 @@ fn make_parents(dir: &Path, name: &Path, made: &mut Vec<PathBuf>) -> io::Result<
     }
     Ok(dir.canonicalize()?.join(name))
 }
+
+#[cfg(target_os = "linux")]
+const ACL: &[u8] = b"system.posix_acl_access";
 
 #[cfg(all(test, unix))]
 mod tests {

@@ -35,8 +35,8 @@ use crate::live::MAX_AHEAD;
     override_usage = "evalmesh map [OPTIONS] PROGRAM [ARGS]... [::: INPUTS...]",
     after_help = "Without `:::`, each line of standard input is an input. In ARGS, --file, --stdin \
                   and --output-dir, {} is the input, {.} the input without its extension, {/} its \
-                  file name, {/.} both, and {//} its directory. If none of them is used, the input \
-                  is the last argument.\n\n\
+                  file name, {/.} both, and {//} its directory. If ARGS, --file and --stdin have \
+                  none of them, the input is the last argument.\n\n\
                   Exit status: 0 if all jobs succeeded, 1 if any failed, 125 if evalmesh failed."
 )]
 pub(crate) struct MapArgs {
