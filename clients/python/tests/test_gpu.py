@@ -326,9 +326,10 @@ def test_the_dispatch_follows_an_index_with_x_as_the_row(size):
         evalmesh.gpu(text, inputs, {"y": (7, 3)})
 
 
-@pytest.mark.parametrize(
-    "zeros", ["vec2i()", "vec2<i32>( /* none */ )", "vec2()", "V()", "vec4i().xy", "S().v[1]"]
-)
+ZEROS = ["vec2i()", "vec2<i32>( /* none */ )", "vec2()", "V()", "vec4i().xy", "S().v[1]"]
+
+
+@pytest.mark.parametrize("zeros", [*ZEROS, "array<V,\t2>()[0]"])
 def test_a_vector_of_zeros_fills_its_part_of_a_constant(zeros):
     body = f"let T = 1; const v = vec4({zeros}, 3, 4); y[id.x] = v.z;"
     text = shader("array<i32>", "array<i32>", body)

@@ -52,7 +52,7 @@ impl Node {
         let preferred = last.as_ref().filter(|_| only.is_none() || offered.is_empty());
         let Some(class) = choose(preferred, &offered).cloned() else {
             return refuse(format!(
-                "{why}; a member does after `evalmesh up`, or `evalmesh devices` while its node runs"
+                "{why}; a member does after `evalmesh up`, or `evalmesh devices` while it runs"
             ));
         };
         if last.as_ref() != Some(&class) {

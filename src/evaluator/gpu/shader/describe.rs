@@ -40,7 +40,7 @@ pub(in crate::evaluator::gpu) fn describe(text: &str) -> Result<Interface, Refus
     Ok(Interface {
         variables,
         entries: entries.collect::<Result<_, _>>()?,
-        is_portable: portable::check(module, info).is_ok(),
+        is_portable: portable::check(module, info, &source.text).is_ok(),
     })
 }
 

@@ -117,7 +117,7 @@ pub(super) fn prepare(
     // All invocations of a workgroup must reach each barrier together.
     barriers::check(&module)?;
     if portable {
-        portable::check(&module, &info).map_err(|why| {
+        portable::check(&module, &info, &text).map_err(|why| {
             Refusal::ClassNotProven(format!(
                 "this shader is not portable: {why}; {USE_DEVICE_CLASS}"
             ))

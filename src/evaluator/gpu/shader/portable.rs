@@ -22,6 +22,7 @@ use naga::{
 };
 
 use super::operands;
+use crate::evaluator::gpu::suspect::is_of_word;
 
 /// Why a shader is not portable.
 type Reason = String;
@@ -30,8 +31,8 @@ const USES_SUBGROUPS: &str = "it uses subgroups, whose size differs between devi
 const USES_ATOMIC_RESULT: &str =
     "it uses the result of an atomic operation, which depends on the order of invocations";
 
-/// Returns an error unless the shader is portable.
-pub(super) fn check(module: &Module, info: &ModuleInfo) -> Result<(), Reason> {
+/// Returns an error unless the shader is portable. Its `text` has no comments.
+pub(super) fn check(module: &Module, info: &ModuleInfo, text: &str) -> Result<(), Reason> {
     for (_, ty) in module.types.iter() {
         if is_float(&ty.inner) {
             return Err("it uses floating-point numbers".to_owned());
@@ -42,6 +43,11 @@ pub(super) fn check(module: &Module, info: &ModuleInfo) -> Result<(), Reason> {
     }
     for (_, expression) in module.global_expressions.iter() {
         check_integer(expression)?;
+    }
+    if let Some(name) = rounded_by_host(text) {
+        return Err(format!(
+            "it computes a constant with `{name}`, which machines round differently"
+        ));
     }
     // naga orders callees before their callers, so a callee's atomics are known when needed.
     let mut atomics_by_function = BTreeMap::new();
@@ -59,6 +65,23 @@ pub(super) fn check(module: &Module, info: &ModuleInfo) -> Result<(), Reason> {
         atomics.check_order_independent(&entry.name, module)?;
     }
     Ok(())
+}
+
+/// A function that naga evaluates with the host's C library. The module has only its result.
+/// `pow`, `exp2` and `log2` are not listed: integer shaders use them for results that are exact.
+fn rounded_by_host(text: &str) -> Option<&str> {
+    const FUNCTIONS: [&str; 15] = [
+        "acos", "acosh", "asin", "asinh", "atan", "atan2", "atanh", "cos", "cosh", "exp", "log",
+        "sin", "sinh", "tan", "tanh",
+    ];
+    // The last two words before each parenthesis.
+    let heads = text.split('(').map(|head| {
+        let mut words = head.trim_end().rsplit(|it| !is_of_word(it));
+        (words.next().unwrap_or_default(), words.find(|word| !word.is_empty()))
+    });
+    let calls: Vec<_> = heads.filter(|(name, _)| FUNCTIONS.contains(name)).collect();
+    let is_declared = |name: &str| calls.contains(&(name, Some("fn")));
+    FUNCTIONS.into_iter().find(|name| !is_declared(name) && calls.iter().any(|it| it.0 == *name))
 }
 
 /// The operations on each atomic variable, in one function and in those that it calls.

@@ -59,6 +59,14 @@ fn a_copy_of_several_atomics_is_an_operation_on_them() {
 }
 
 #[test]
+fn a_constant_that_the_host_rounds_is_not_portable() {
+    let folded = portable(&main("b[id.x] = u32(tanh (0.3f) * 4294967296.0);"));
+    assert!(folded.unwrap_err().contains("a constant with `tanh`"));
+    let own = "fn log(x: u32) -> u32 { return x; }".to_owned();
+    assert_eq!(portable(&(own + &main("let exp = u32(log2(8.0)); b[id.x] = log(exp);"))), Ok(()));
+}
+
+#[test]
 fn integers_are_portable() {
     let bodies = [
         "b[id.x] = a[id.x] * 3u + (a[id.x] >> (id.x & 7u));",

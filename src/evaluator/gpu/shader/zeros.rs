@@ -43,7 +43,7 @@ fn arguments_for(text: &str, ty: &str, aliases: &mut BTreeSet<String>) -> Option
     if !ty
         .split(',')
         .skip(1)
-        .all(|len| len.chars().all(|it| it.is_ascii_digit() || " >".contains(it)))
+        .all(|len| len.chars().all(|it| it.is_ascii_digit() || it.is_whitespace() || it == '>'))
     {
         return None;
     }
