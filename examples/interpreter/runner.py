@@ -28,6 +28,7 @@ import time
 import traceback
 import types
 import warnings
+import weakref
 import zlib
 from collections.abc import Callable
 from importlib.machinery import ModuleSpec, PathFinder
@@ -43,7 +44,10 @@ LEFT_OUT = {"ensurepip", "idlelib", "site-packages", "test", "tkinter", "turtled
 PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "statistics", "typing")
 BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 C_CHDIR, C_OPEN, C_SEEK, C_WRITE = os.chdir, io.open, os.lseek, os.write
-C_CONNECT, C_OPEN_DESCRIPTOR = _sqlite3.connect, os.open
+C_CONNECT, C_FSTAT, C_OPEN_DESCRIPTOR = _sqlite3.connect, os.fstat, os.open
+C_GETCWD = os.getcwd
+# The files that were opened for appending, by their descriptors.
+APPENDING: weakref.WeakValueDictionary[int, io.FileIO] = weakref.WeakValueDictionary()
 # Keeps these objects alive, since freeing one would call its finalizer again.
 FINALIZED: list[object] = []
 # Stands for the standard library in `sys.path`. No directory of a request has this name.
@@ -94,6 +98,8 @@ class FileIO(io.FileIO):
                  opener: Any = None) -> None:
         opener = opener or C_OPEN_DESCRIPTOR
         super().__init__(file, mode, closefd, lambda path, how: opener(path, how & ~os.O_APPEND))
+        if "a" in self.mode and self.seekable():
+            APPENDING[self.fileno()] = self
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         self.seekable()  # fails if the file is closed
@@ -102,23 +108,24 @@ class FileIO(io.FileIO):
     def write(self, data: Any) -> int:
         if not self.writable():
             return super().write(data)
-        if "a" in self.mode and self.seekable():
-            self.seek(0, os.SEEK_END)
         return write_all(self.fileno(), data)
 
 
 def seek(fd: int, offset: int, whence: int) -> int:
     """From the end of a file, the C library's `lseek` reports a position and does not go there."""
     if whence == os.SEEK_END:
-        return C_SEEK(fd, os.fstat(fd).st_size + offset, os.SEEK_SET)
+        return C_SEEK(fd, C_FSTAT(fd).st_size + offset, os.SEEK_SET)
     return C_SEEK(fd, offset, whence)
 
 
 def write_all(fd: int, data: Any) -> int:
     """An `os.write` that is never short, as on a blocking descriptor of Linux."""
+    appending = APPENDING.get(fd)
+    if appending is not None and not appending.closed:
+        seek(fd, 0, os.SEEK_END)
     # The C library has a position for reading and one for writing. Moving makes them agree.
     with contextlib.suppress(OSError):
-        os.lseek(fd, os.lseek(fd, 1, os.SEEK_CUR) - 1, os.SEEK_SET)
+        C_SEEK(fd, C_SEEK(fd, 1, os.SEEK_CUR) - 1, os.SEEK_SET)
     written = C_WRITE(fd, data)
     with memoryview(data) as view:
         while written < view.nbytes:
@@ -136,7 +143,7 @@ def open_file(file: Any, mode: str = "r", buffering: int = -1, *rest: Any, **nam
 def change_directory(path: Any) -> None:
     """The C library keeps `..` and a last `/` in the name of the working directory."""
     C_CHDIR(path)
-    C_CHDIR(os.path.normpath(os.getcwd()))
+    C_CHDIR(os.path.normpath(C_GETCWD()))
 
 
 class Connection(_sqlite3.Connection):
@@ -215,10 +222,13 @@ class Run:
         try:
             status = exit_status(environment.get_arguments()[1:])
             finalize()
+            output = vars(sys).get("stdout")
+            if output is not None and not getattr(output, "closed", False):
+                output.flush()
         except BaseException as error:  # noqa: BLE001
             # The status must not claim that all has been written.
-            status = status or 120
-            sys.__excepthook__(type(error), error, error.__traceback__)
+            status = 120
+            report(error)
         finally:
             flush_all()
             exit_now(status)

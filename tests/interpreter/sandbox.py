@@ -7,6 +7,7 @@ import gzip
 import os
 import re
 import shutil
+import struct
 import subprocess
 import sys
 import tempfile
@@ -108,6 +109,9 @@ class Interpreter(unittest.TestCase):
                     "a = A(); a.inner = A()")],
             ["-c", ("class M(type):\n def __getattr__(cls, name): raise KeyError\n"
                     "a = M('A', (), {})(); f = open('o', 'w'); f.write('x')")],
+            ["-c", ("import os; a, b = open('o', 'ab', 0), open('o', 'ab', 0)\n"
+                    "os.write(a.fileno(), b'1'); os.fstat = None; os.write(b.fileno(), b'2')")],
+            ["-c", "import sys\nclass T:\n def flush(s): raise OSError('x')\nsys.stdout = T()"],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
             with self.subTest(args):
@@ -189,6 +193,18 @@ class Interpreter(unittest.TestCase):
         code = "import os; os.rename('g/a', 'g/b')"
         mesh.run("run", "--dir", "g", INTERPRETER, "-c", code, data="a")
         self.assertEqual(os.stat("g/b").st_mode & 0o777, 0o700)
+
+    def test_a_renamed_directory_keeps_its_acls(self):
+        # The owner, user 0, the group, the mask and others, each with its rights.
+        entries = [(1, 7, -1), (2, 5, 0), (4, 0, -1), (16, 5, -1), (32, 0, -1)]
+        acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *it) for it in entries)
+        names = ["system.posix_acl_access", "system.posix_acl_default"]
+        os.makedirs("acl/a")
+        for name in names:
+            os.setxattr("acl/a", name, acl)
+        code = "import os; os.rename('acl/a', 'acl/b')"
+        mesh.run("run", "--dir", "acl", INTERPRETER, "-c", code, data="a")
+        self.assertEqual([os.getxattr("acl/b", name) for name in names], [acl, acl])
 
     def test_a_mount_point_keeps_all_files_from_being_written(self):
         os.mkdir("w")

@@ -260,7 +260,7 @@ impl Mounts {
                         .filter(|given| was_seen && self.has_seen(file, given));
                     (&*mount.path, relative, given.map_or(Replaces::Nothing, Replaces::Only))
                 }
-                (None, Some(dir)) if !has_trapped || !dir.join(name).exists() => {
+                (None, Some(dir)) if !has_trapped || dir.join(name).symlink_metadata().is_err() => {
                     (dir, name, self.replaced_in_output_dir(dir, name, own_files))
                 }
                 (None, None) => {

@@ -98,8 +98,8 @@ pub(super) fn write_all(
         #[cfg(unix)]
         if result.is_ok() {
             // All are read first, since directories may have swapped their names.
-            let modes: Vec<_> =
-                directories.iter().filter_map(NewDirectory::narrower_mode).collect();
+            let existing = directories.iter().filter(|it| !made.contains(&it.dir.join(it.name)));
+            let modes: Vec<_> = existing.filter_map(NewDirectory::narrower_mode).collect();
             for (path, mode) in modes {
                 if let Err(error) = fs::set_permissions(&path, mode) {
                     let what = printable(&format!("cannot protect {}: {error}", path.display()));
@@ -334,12 +334,15 @@ fn copy_owner_and_attributes(original: &Path, file: &File) -> io::Result<()> {
         use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};
 
         const MAX_BYTES: usize = 64 * 1024;
-        // The new file may have got one from its directory.
-        let _ = fremovexattr(file, ACL);
+        const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
+        // The new file may have got them from its directory.
+        for inherited in [ACL, DEFAULT_ACL] {
+            let _ = fremovexattr(file, inherited);
+        }
         let mut names = vec![0; MAX_BYTES];
         let len = listxattr(original, &mut names[..]).unwrap_or(0);
         for name in names[..len].split(|byte| *byte == 0) {
-            if name == ACL || name.starts_with(b"user.") {
+            if name == ACL || name == DEFAULT_ACL || name.starts_with(b"user.") {
                 let mut value = vec![0; MAX_BYTES];
                 let len = getxattr(original, name, &mut value[..])?;
                 fsetxattr(file, name, &value[..len], XattrFlags::empty())?;
