@@ -44,11 +44,6 @@ pub(super) fn check(module: &Module, info: &ModuleInfo, text: &str) -> Result<()
     for (_, expression) in module.global_expressions.iter() {
         check_integer(expression)?;
     }
-    if let Some(name) = rounded_by_host(text) {
-        return Err(format!(
-            "it computes a constant with `{name}`, which machines round differently"
-        ));
-    }
     // naga orders callees before their callers, so a callee's atomics are known when needed.
     let mut atomics_by_function = BTreeMap::new();
     for (handle, function) in module.functions.iter() {
@@ -63,6 +58,12 @@ pub(super) fn check(module: &Module, info: &ModuleInfo, text: &str) -> Result<()
             &atomics_by_function,
         )?;
         atomics.check_order_independent(&entry.name, module)?;
+    }
+    // No floats are left, so such a call was evaluated by the compiler.
+    if let Some(name) = rounded_by_host(text) {
+        return Err(format!(
+            "it computes a constant with `{name}`, which machines round differently"
+        ));
     }
     Ok(())
 }
