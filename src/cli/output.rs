@@ -1,6 +1,6 @@
 //! Writes data to stdout, and messages to stderr.
 
-use std::io;
+use std::io::{self, Write};
 
 use comfy_table::{LineStyle, Table, presets};
 
@@ -30,15 +30,31 @@ pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
 
 /// As [`print_bytes`]. Returns `false` if nobody reads stdout any more.
 pub(super) fn print_if_open(bytes: &[u8]) -> Result<bool, Failure> {
-    use io::Write;
-
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+    match write_all(io::stdout().lock(), bytes) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::new(exit::FAILED, format!("cannot write to stdout: {error}"), None))
         }
         written => Ok(written.is_ok()),
     }
+}
+
+/// Writes a program's bytes to stderr unchanged.
+pub(super) fn print_to_stderr(bytes: &[u8]) {
+    // There is nowhere to report a failure.
+    let _ = write_all(io::stderr().lock(), bytes);
+}
+
+/// Waits for a slow reader, also if another process has made the stream non-blocking.
+#[cfg(unix)]
+fn write_all(mut stream: impl Write + std::os::fd::AsFd, bytes: &[u8]) -> io::Result<()> {
+    stream.flush()?;
+    crate::observe::write_all(stream.as_fd(), bytes)
+}
+
+#[cfg(not(unix))]
+fn write_all(mut stream: impl Write, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes)?;
+    stream.flush()
 }
 
 /// A table with a rule below its header.

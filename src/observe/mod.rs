@@ -36,7 +36,7 @@ use std::sync::atomic::AtomicBool;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::streams::write_output;
+pub(crate) use self::streams::{write_all, write_output};
 pub(crate) use self::system::WriteWatch;
 
 /// Whether observation is implemented for this target. A sandbox may still forbid it at run time:

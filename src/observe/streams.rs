@@ -20,7 +20,7 @@ pub(crate) fn write_output(channel: Channel, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Like [`write_output`], for any descriptor. Neither allocates nor locks.
-pub(super) fn write_all(to: BorrowedFd<'_>, mut bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_all(to: BorrowedFd<'_>, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match rustix::io::write(to, next_lines(bytes)) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),

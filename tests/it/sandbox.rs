@@ -170,3 +170,38 @@ fn all_jobs_get_a_shared_pipe() {
     map.stdin.as_mut().unwrap().write_all(b"ab").unwrap();
     assert_eq!(ended(&map.wait_with_output().unwrap()).0.matches("ab").count(), 2);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_file_does_not_replace_the_redirected_output() {
+    let home = home();
+    fs::write(home.folder.path("b"), "").unwrap();
+    let args = ["run", "--file", "d/b=b", "--output-dir", ".", "--entry", "exit", ENDINGS];
+    let mut command = home.command(&args);
+    let log = fs::File::create(home.folder.path("d/a")).unwrap();
+    let (_, told, code) = ended(&command.stdout(log).output().unwrap());
+    assert!(code == 125 && told.contains("d/a: it is also /dev/stdout"), "{told}");
+}
+
+#[cfg(unix)]
+#[test]
+fn a_non_blocking_stream_gets_all_output() {
+    let home = home();
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    rustix::fs::fcntl_setfl(&writer, rustix::fs::OFlags::NONBLOCK).unwrap();
+    let rot13 = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/guests/rot13.wasm");
+    // Far more than a pipe holds.
+    fs::write(home.folder.path("in"), "a".repeat(4 << 20)).unwrap();
+    let input = fs::File::open(home.folder.path("in")).unwrap();
+    let mut run = home.command(&["run", rot13]).stdin(input).stdout(writer).spawn().unwrap();
+    let printed = std::io::read_to_string(&mut reader).unwrap();
+    assert!(run.wait().unwrap().success());
+    assert_eq!(printed.len(), 4 << 20);
+}
+
+#[test]
+fn a_placeholder_in_a_variable_gets_a_warning() {
+    let args = ["map", "--env", "X={}", "--file", "{}", "--entry", "exit", ENDINGS, ":::", "d/a"];
+    let (_, told, code) = home().ran(&args);
+    assert!(code == 0 && told.contains("--env has no placeholders"), "{told}");
+}

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::files::Mounts;
 use crate::cli::names::{Names, Whose};
 use crate::cli::node_args::NodeArgs;
+use crate::cli::output::print_to_stderr;
 use crate::cli::stale_node::narrower_accept;
 use crate::cli::{DataDir, Failure, exit, note, print_bytes, printable, runtime};
 use crate::client::Host;
@@ -141,8 +142,7 @@ impl PrintArgs {
 /// Prints a program's stderr, and then its data.
 pub(crate) fn print_outputs(reply: &Reply) -> Result<(), Failure> {
     if let Some(stderr) = reply.stderr.as_ref().and_then(Payload::bytes) {
-        // There is nowhere to report a failure to write to stderr.
-        let _ = io::Write::write_all(&mut io::stderr().lock(), stderr);
+        print_to_stderr(stderr);
     }
     print_data(reply)
 }

@@ -21,7 +21,7 @@ use super::write_back::{self, NewDirectory, Replaces, Target, WriteError};
 use crate::cli::{Failure, exit, note, printable};
 use crate::eval::Answer;
 use crate::program_inputs::{GIT, InputError, Inputs, inner_name, read_bounded, read_found};
-use crate::reply::{OutputFile, Status};
+use crate::reply::{OutputFile, Reply, Status};
 use crate::request::mounts::{Access, NameChanges};
 use crate::request::{Engine, Request, Slot, Source};
 
@@ -273,6 +273,7 @@ impl Mounts {
                 }
             };
             self.check_not_read_only(dir, name)?;
+            check_not_redirected(&dir.join(name), &answer.reply)?;
             let target = Target { dir, name, file, replaces, moved_from: None };
             targets.push(Target { moved_from: self.origin(&target, &names, own_files), ..target });
         }
@@ -475,6 +476,20 @@ impl Mounts {
     fn path_of(&self, name: &str) -> Option<PathBuf> {
         self.find_writable(name).map(|(mount, name)| mount.path.join(name))
     }
+}
+
+/// Fails if the program's stdout or stderr goes to a file that it has also written by name.
+fn check_not_redirected(path: &Path, reply: &Reply) -> Result<(), Failure> {
+    for (stream, output) in [("/dev/stdout", &reply.stdout), ("/dev/stderr", &reply.stderr)] {
+        if output.as_ref().is_some_and(|it| !it.is_empty())
+            && let Ok(real) = path.canonicalize()
+            && fs::canonicalize(stream).is_ok_and(|it| it == real)
+        {
+            let message = format!("cannot write {}: it is also {stream}", path.display());
+            return Err(Failure::new(exit::FAILED, message, "redirect that to another file"));
+        }
+    }
+    Ok(())
 }
 
 fn shown(path: &Path) -> String {

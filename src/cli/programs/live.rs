@@ -1,7 +1,7 @@
 //! Prints the output of a program while it runs: for `evalmesh run` and `evalmesh follow`.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -12,6 +12,7 @@ use super::files::read_stdin;
 use super::spinner::Spinner;
 use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
+use crate::cli::output::print_to_stderr;
 use crate::cli::stale_node::check_accept;
 use crate::cli::{Failure, exit, note, print_bytes, runtime};
 use crate::client::Host;
@@ -282,8 +283,7 @@ fn print_chunk(channel: Channel, data: &[u8]) -> Result<(), Failure> {
     match channel {
         Channel::Stdout => print_bytes(data),
         Channel::Stderr => {
-            // There is nowhere to report a failure to write to stderr.
-            let _ = io::stderr().write_all(data);
+            print_to_stderr(data);
             Ok(())
         }
         // An item is JSON unless it holds bytes or odd numbers.

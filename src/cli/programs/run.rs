@@ -90,7 +90,7 @@ pub(crate) struct Args {
     /// An environment variable of the program. Without VALUE, it has its current value. May be
     /// repeated.
     #[arg(long = "env", value_name = "NAME[=VALUE]", help_heading = PROGRAMS)]
-    env: Vec<String>,
+    pub(super) env: Vec<String>,
     /// The name by which the program is called, for multi-call programs such as busybox.
     #[arg(long, value_name = "NAME", help_heading = PROGRAMS)]
     argv0: Option<String>,
@@ -248,8 +248,13 @@ async fn run_shader(
         }
         result => result?,
     };
-    // The first answer stays cached. Another one shows a race, or a fault of a driver.
-    let cached = ask(&request.clone().answer_from(AnswerFrom::HeldOnly), Place::Here).await;
+    compare_with_cached(node, request, &answer).await;
+    Ok(answer)
+}
+
+/// The first answer of a shader stays cached. Another one shows a race, or a fault of a driver.
+pub(super) async fn compare_with_cached(node: &Host, request: &Request, answer: &Answer) {
+    let cached = node.ask(request.clone().answer_from(AnswerFrom::HeldOnly)).await;
     if cached.is_ok_and(|cached| cached.reply.answer() != answer.reply.answer()) {
         note!(
             "evalmesh: this output differs from the cached one; to drop that, run \
@@ -257,7 +262,6 @@ async fn run_shader(
             answer.id
         );
     }
-    Ok(answer)
 }
 
 /// Whether this is a native command, and not a wasm or GPU program.

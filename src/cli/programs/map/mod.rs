@@ -10,7 +10,7 @@ mod program;
 mod template;
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{self, BufRead, IsTerminal};
 use std::num::NonZero;
 use std::path::Path;
 use std::pin::pin;
@@ -26,7 +26,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::answer::failure_json;
 use super::run;
 use crate::cli::map_job::JobArgs;
-use crate::cli::output::print_if_open;
+use crate::cli::output::{print_if_open, print_to_stderr};
 use crate::cli::{Failure, exit, note, printable, runtime};
 use crate::live::MAX_AHEAD;
 
@@ -281,8 +281,7 @@ fn print(args: &MapArgs, input: &str, job: Result<Job, Failure>) -> Result<bool,
         Err(failure) => (&[], failure.output.as_ref().map_or(&[], |output| &output.stderr)),
     };
     let is_read = print_if_open(stdout)?;
-    // There is nowhere to report a failure to write to stderr.
-    let _ = io::stderr().write_all(stderr);
+    print_to_stderr(stderr);
     if let Some(failure) = &failure {
         note!("evalmesh: {input:?} failed: {}", printable(failure));
     }

@@ -18,7 +18,7 @@ use crate::cli::programs::files::{Mounts, NamedFile};
 use crate::cli::programs::shader::Shader;
 use crate::cli::programs::{live, run};
 use crate::cli::stale_node::check_accept;
-use crate::cli::{Failure, exit};
+use crate::cli::{Failure, exit, note};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
@@ -29,7 +29,7 @@ use crate::node::control::{CallError, ClientError, calls};
 use crate::node::streams::random_name;
 use crate::placement::{Place, Report};
 use crate::reply::{Payload, Status, TrapCode};
-use crate::request::Request;
+use crate::request::{AnswerFrom, Engine, Request};
 
 pub(super) struct Programs<'a> {
     args: &'a MapArgs,
@@ -69,6 +69,10 @@ impl<'a> Programs<'a> {
         let is_used = arguments.iter().chain(&args.stdin).any(|text| has_placeholder(text));
         arguments.extend((!is_used && files.is_empty()).then(|| "{}".to_owned()));
         args.run.refuse_command_options()?;
+        // Values such as the JSON `{}` are passed as they are.
+        for variable in args.run.env.iter().filter(|it| has_placeholder(it)) {
+            note!("evalmesh: --env has no placeholders, so each job gets {variable:?}");
+        }
         let mut mounts = files::parse_mounts(&args.run.dirs, &args.run.read_only_dirs)?;
         let (mut request, shader) = run::build_request(&args.run, &[], &shared, &mut mounts)?;
         // A pipe can be read only once.
@@ -192,6 +196,11 @@ impl Runner for Programs<'_> {
         };
         match placed {
             Ok((answer, report)) => {
+                if request.program.engine == Engine::Gpu
+                    && request.options.answer_from == AnswerFrom::ComputedOnly
+                {
+                    run::compare_with_cached(&self.node, &request, &answer).await;
+                }
                 let has_output_dir = self.args.run.printing.output_dir().is_some();
                 Ok(Some((conversion.apply(answer, has_output_dir)?, report, started.elapsed())))
             }

@@ -76,7 +76,7 @@ impl CompiledProgram {
         race_detector.as_ref().map_or(Ok(()), |race_detector| {
             race_detector.check_workgroup_memory(gpu.limits.workgroup_bytes)
         })?;
-        let resources = match_bindings(&program, &resources)?;
+        let resources = match_bindings(&program, &resources, is_tiled)?;
         let find_entry = |name: &str| {
             let found = entries.iter().find(|(entry, _)| entry == name).cloned();
             found.ok_or_else(|| Refusal::Entry {
@@ -253,7 +253,11 @@ impl CompiledProgram {
 }
 
 /// Returns the shader's variable for each binding. Fails unless they match one to one.
-fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Resource>, Refusal> {
+fn match_bindings(
+    program: &GpuProgram,
+    resources: &[Resource],
+    is_tiled: bool,
+) -> Result<Vec<Resource>, Refusal> {
     let unbound = resources
         .iter()
         .find(|resource| !program.bindings.iter().any(|binding| is_same_slot(binding, resource)));
@@ -268,6 +272,11 @@ fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Re
     for (rule, found, bound) in [
         ("storage buffers", resources.len() - uniforms, limits::MAX_STORAGE_BINDINGS),
         ("uniform buffers", uniforms, limits::MAX_UNIFORM_BINDINGS),
+        (
+            "uniform buffers, with that of a dispatch in parts,",
+            uniforms + usize::from(is_tiled),
+            limits::MAX_UNIFORM_BINDINGS,
+        ),
     ] {
         if found > bound {
             let rule = rule.to_owned();
