@@ -205,3 +205,15 @@ fn a_placeholder_in_a_variable_gets_a_warning() {
     let (_, told, code) = home().ran(&args);
     assert!(code == 0 && told.contains("--env has no placeholders"), "{told}");
 }
+
+#[cfg(unix)]
+#[test]
+fn a_trap_replaces_no_dangling_link() {
+    let home = home();
+    fs::create_dir_all(home.folder.path("out/d")).unwrap();
+    std::os::unix::fs::symlink("nothing", home.folder.path("out/d/a")).unwrap();
+    let args = ["run", "--file", "d/a", "--output-dir", "out", "--entry", "trap", ENDINGS];
+    let (_, told, code) = home.ran(&args);
+    assert!(code == 134 && told.contains("1 files are not written back"), "{told}");
+    assert!(home.folder.path("out/d/a").is_symlink());
+}

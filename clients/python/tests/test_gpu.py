@@ -280,6 +280,7 @@ def test_the_example_blurs_a_folder_on_a_node_without_a_gpu(data, new_data):
     Path("k.wgsl").write_text(shader())
     doubled = command("run --class device --bind 0=f32:4 --bind 1=out:4 k.wgsl")
     assert doubled == np.float32(8).tobytes()
+    assert command("run --fresh --class device --bind 0=f32:4 --bind 1=out:4 k.wgsl") == doubled
     with pytest.raises(evalmesh.Error, match="has no `f16`"):
         evalmesh.gpu(shader("array<f16>", "array<f16>"), {"x": [1]}, {"y": 1})
 
@@ -401,19 +402,42 @@ def test_a_shader_may_redefine_the_name_of_a_type():
     assert evalmesh.gpu(text, {"x": [1]}, {"y": 1})["y"].tolist() == [1]
 
 
-@pytest.mark.parametrize("count", [70, 85])
-def test_early_returns_are_right_or_refused_on_lavapipe(count):
+def squares_by_early_returns(count):
     cases = [f"case {k} {{ return {k * k}; }}" for k in range(count)]
     halves = ["".join(cases[:40]), "".join(cases[40:])]
     exits = "".join(f"switch n {{ {half} default {{}} }}" for half in halves)
     more = f"fn f(n: u32) -> u32 {{ {exits} return 1; }}"
-    text = shader("array<u32>", "array<u32>", "y[id.x] = f(x[id.x]);", more)
+    return shader("array<u32>", "array<u32>", "y[id.x] = f(x[id.x]);", more)
+
+
+@pytest.mark.parametrize("count", [70, 85])
+def test_early_returns_are_right_or_refused_on_lavapipe(count):
+    text = squares_by_early_returns(count)
     numbers = np.arange(count, dtype=np.uint32)
     if count == 70:
         same(evalmesh.gpu(text, {"x": numbers}, {"y": "x"})["y"], numbers**2)
     else:
         with pytest.raises(evalmesh.Error, match="counting each early `return`"):
             evalmesh.gpu(text, {"x": numbers}, {"y": "x"})
+
+
+def test_a_shader_that_is_too_deep_here_goes_to_a_peer(data, new_data):
+    start_with_gpu(data, "lavapipe")
+    start_with_gpu(server := new_data(), "swiftshader")
+    evalmesh_command("join", stdin=evalmesh_command("invite", "--data", server))
+    numbers = np.arange(85, dtype=np.uint32)
+    result = evalmesh.gpu(squares_by_early_returns(85), {"x": numbers}, {"y": "x"})
+    same(result["y"], numbers**2)
+    assert result.origin == "peer"
+
+
+def test_a_dispatch_in_parts_needs_one_of_the_uniforms():
+    more = "".join(f"@group(1) @binding({n}) var<uniform> u{n}: f32;" for n in range(12))
+    inputs = {"x": [1]} | {f"u{n}": n for n in range(12)}
+    text = shader(body="if id.x == 0 { y[0] = x[0] + u11; }", more=more, size="1")
+    assert evalmesh.gpu(text, inputs, {"y": 1}, grid=1)["y"].tolist() == [12]
+    with pytest.raises(evalmesh.Error, match="uniform buffers.*in parts.* 13"):
+        evalmesh.gpu(text, inputs, {"y": 1}, grid=65_536)
 
 
 def write_manifest(x, y="like = 'x'"):

@@ -243,7 +243,9 @@ async fn run_shader(
     }
     let answer = match result {
         // A node passes on by itself only the requests that a cached answer would do for.
-        Err(EvalError::Refused(Refusal::NoDevice { .. })) if place.is_none() => {
+        Err(EvalError::Refused(Refusal::NoDevice { .. } | Refusal::NoEvaluator(_)))
+            if place.is_none() =>
+        {
             ask(request, Place::Anywhere).await?
         }
         result => result?,
