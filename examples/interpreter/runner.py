@@ -28,9 +28,8 @@ import time
 import traceback
 import types
 import warnings
-import weakref
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from typing import Any
@@ -45,9 +44,9 @@ PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "sta
 BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 C_CHDIR, C_OPEN, C_SEEK, C_WRITE = os.chdir, io.open, os.lseek, os.write
 C_CONNECT, C_FSTAT, C_OPEN_DESCRIPTOR = _sqlite3.connect, os.fstat, os.open
-C_GETCWD = os.getcwd
-# The files that were opened for appending, by their descriptors.
-APPENDING: weakref.WeakValueDictionary[int, io.FileIO] = weakref.WeakValueDictionary()
+C_GETCWD, C_WRITE_AT = os.getcwd, os.pwrite
+# The descriptors that were opened for appending, each with the inode of its file.
+APPENDING: dict[int, int] = {}
 # Keeps these objects alive, since freeing one would call its finalizer again.
 FINALIZED: list[object] = []
 # Stands for the standard library in `sys.path`. No directory of a request has this name.
@@ -66,13 +65,22 @@ class Library(importlib.abc.Loader):
             if parts[0] not in LEFT_OUT:
                 code = marshal.dumps(compile(path.read_bytes(), path, "exec"))
                 self.modules[".".join(parts).removesuffix(".__init__")] = path, zlib.compress(code)
-        self.packages = {str(path.parent) for path, _ in self.modules.values()} - {str(root)}
+        folders = {path.parent for path, _ in self.modules.values()} - {root}
+        self.packages = {str(it): ".".join(it.relative_to(root).parts) for it in folders}
 
     def finder(self, entry: str) -> Any:
         """A hook for `sys.path_hooks`, so that the library has its usual place in the search."""
         if entry != LIBRARY_ENTRY and entry not in self.packages:
             raise ImportError
-        return self
+        listing = functools.partial(self.iter_modules, self.packages.get(entry, ""))
+        return types.SimpleNamespace(find_spec=self.find_spec, iter_modules=listing)
+
+    def iter_modules(self, package: str, prefix: str = "") -> Iterator[tuple[str, bool]]:
+        """For `pkgutil`: the modules of a package, and whether each is a package itself."""
+        for name, (file, _) in sorted(self.modules.items()):
+            parent, _, last = name.rpartition(".")
+            if parent == package:
+                yield prefix + last, file.stem == "__init__"
 
     def find_spec(self, name: str, target: object = None) -> ModuleSpec | None:
         if name not in self.modules:
@@ -92,14 +100,13 @@ class Library(importlib.abc.Loader):
 
 
 class FileIO(io.FileIO):
-    """Appends by seeking, since the C library loses the position of a file with `O_APPEND`."""
+    """Opens, seeks and writes with the functions below."""
 
     def __init__(self, file: Any, mode: str = "r", closefd: bool = True,
                  opener: Any = None) -> None:
-        opener = opener or C_OPEN_DESCRIPTOR
-        super().__init__(file, mode, closefd, lambda path, how: opener(path, how & ~os.O_APPEND))
+        super().__init__(file, mode, closefd, opener or open_descriptor)
         if "a" in self.mode and self.seekable():
-            APPENDING[self.fileno()] = self
+            self.seek(0, os.SEEK_END)
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         self.seekable()  # fails if the file is closed
@@ -111,6 +118,20 @@ class FileIO(io.FileIO):
         return write_all(self.fileno(), data)
 
 
+def open_descriptor(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None) -> int:
+    """With `O_APPEND` the C library would lose the position, so `write_all` appends by seeking."""
+    fd = C_OPEN_DESCRIPTOR(path, flags & ~os.O_APPEND, mode, dir_fd=dir_fd)
+    APPENDING.pop(fd, None)
+    if flags & os.O_APPEND:
+        APPENDING[fd] = C_FSTAT(fd).st_ino
+    return fd
+
+
+def is_appending(fd: int) -> bool:
+    # `io.FileIO` may have got the number of a closed descriptor.
+    return fd in APPENDING and APPENDING[fd] == C_FSTAT(fd).st_ino
+
+
 def seek(fd: int, offset: int, whence: int) -> int:
     """From the end of a file, the C library's `lseek` reports a position and does not go there."""
     if whence == os.SEEK_END:
@@ -120,8 +141,7 @@ def seek(fd: int, offset: int, whence: int) -> int:
 
 def write_all(fd: int, data: Any) -> int:
     """An `os.write` that is never short, as on a blocking descriptor of Linux."""
-    appending = APPENDING.get(fd)
-    if appending is not None and not appending.closed:
+    if is_appending(fd):
         seek(fd, 0, os.SEEK_END)
     # The C library has a position for reading and one for writing. Moving makes them agree.
     with contextlib.suppress(OSError):
@@ -130,6 +150,15 @@ def write_all(fd: int, data: Any) -> int:
     with memoryview(data) as view:
         while written < view.nbytes:
             written += C_WRITE(fd, view.cast("B")[written:])
+    return written
+
+
+def write_at(fd: int, data: Any, offset: int) -> int:
+    """An `os.pwrite`. As on Linux, it ignores the offset if the descriptor appends."""
+    start, written = C_FSTAT(fd).st_size if is_appending(fd) else offset, 0
+    with memoryview(data) as view:
+        while written < view.nbytes:
+            written += C_WRITE_AT(fd, view.cast("B")[written:], start + written)
     return written
 
 
@@ -241,8 +270,11 @@ def exit_status(arguments: list[str]) -> int:
         except SystemExit:
             raise
         except BaseException as error:  # noqa: BLE001
+            vars(sys).update(last_exc=error, last_value=error, last_type=type(error),
+                             last_traceback=error.__traceback__)
             report(error)
-            return 1
+            # CPython ends by SIGINT, for which shells give this status.
+            return 130 if type(error) is KeyboardInterrupt else 1
     # An `excepthook` may exit too.
     except SystemExit as end:
         if end.code is None or isinstance(end.code, int):
@@ -284,7 +316,7 @@ def execute(arguments: list[str]) -> None:
                 source = textwrap.dedent(source)
         case ["-m", module, *rest]:
             sys.argv, sys.path[0] = ["-m", *rest], os.getcwd()
-            forget_shadowed_modules()
+            prepare_imports()
             vars(runpy)["_run_module_as_main"](module)
             return
         case [] | ["-", *_]:
@@ -297,7 +329,7 @@ def execute(arguments: list[str]) -> None:
         case _:
             print(f"cannot run {arguments[0]!r}\n{USAGE}", file=sys.stderr)
             sys.exit(2)
-    forget_shadowed_modules()
+    prepare_imports()
     code = compile(source, name, "exec")
     if name.startswith("<"):
         # As in CPython, this lets tracebacks show the lines of code that is in no file.
@@ -305,12 +337,27 @@ def execute(arguments: list[str]) -> None:
     exec(code, vars(main))  # noqa: S102
 
 
-def forget_shadowed_modules() -> None:
-    """Lets modules on `sys.path` win over those that the snapshot has imported."""
+def prepare_imports() -> None:
+    """Does what CPython's start would have done with this `sys.path`."""
     names: set[str] = set()
-    for directory in sys.path:
-        with contextlib.suppress(OSError):
-            names.update(it.removesuffix(".py") for it in os.listdir(directory or "."))
+    for entry in sys.path:
+        try:
+            names.update(it.removesuffix(".py") for it in os.listdir(entry or "."))
+        except NotADirectoryError:
+            # It lies in a zip file, which may have any module.
+            names.update(it.partition(".")[0] for it in sys.modules)
+        except OSError:
+            pass
+    forget_shadowed_modules(names)
+    # The first entry, that of the script, is added after this import.
+    if PathFinder.find_spec("sitecustomize", sys.path[1:-1]):
+        first = sys.path.pop(0)
+        importlib.import_module("site").execsitecustomize()
+        sys.path.insert(0, first)
+
+
+def forget_shadowed_modules(names: set[str]) -> None:
+    """Lets modules on `sys.path` win over those that the snapshot has imported."""
     for name in (names & sys.modules.keys()) - {"__main__", "encodings"}:
         if getattr(sys.modules[name].__spec__, "origin", None) in ("built-in", "frozen"):
             continue
@@ -399,7 +446,15 @@ class Builtin:
         functools.update_wrapper(self, original)
 
     def __call__(self, /, *arguments: Any, **named: Any) -> Any:
-        return self.function(*arguments, **named)
+        try:
+            return self.function(*arguments, **named)
+        except BaseException as error:
+            # A function in C has no frames. Those of callbacks stay.
+            frames = error.__traceback__
+            while frames and any(frames.tb_frame.f_globals is it for it in (globals(), python_io)):
+                frames = frames.tb_next
+            error.__traceback__ = frames
+            raise
 
     def __reduce__(self) -> str:
         return str(vars(self)["__name__"])
@@ -419,7 +474,10 @@ python_io.update({it.__name__: it for it in (*BUFFERS, io.BufferedReader, FileIO
 replace(io, "open", open_file)
 vars(builtins)["open"] = io.open
 replace(os, "lseek", seek)
+replace(os, "open", open_descriptor)
+os.supports_dir_fd.add(os.open)
 replace(os, "write", write_all)
+replace(os, "pwrite", write_at)
 replace(os, "chdir", change_directory)
 replace(os, "_exit", exit_now)
 replace(_sqlite3, "connect", connect)

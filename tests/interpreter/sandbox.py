@@ -4,6 +4,7 @@ run.sh starts it. The interpreter is compiled once, by `evalmesh publish`.
 """
 
 import gzip
+import io
 import os
 import re
 import shutil
@@ -12,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import unittest
+import zipfile
 from pathlib import Path
 
 import evalmesh
@@ -112,6 +114,15 @@ class Interpreter(unittest.TestCase):
             ["-c", ("import os; a, b = open('o', 'ab', 0), open('o', 'ab', 0)\n"
                     "os.write(a.fileno(), b'1'); os.fstat = None; os.write(b.fileno(), b'2')")],
             ["-c", "import sys\nclass T:\n def flush(s): raise OSError('x')\nsys.stdout = T()"],
+            ["-c", ("import tempfile; f = tempfile.NamedTemporaryFile('a+'); f.write('12')\n"
+                    "f.seek(0); f.write('3'); f.seek(0); print(f.read())")],
+            ["-c", ("import os; f = os.open('o', os.O_CREAT | os.O_RDWR | os.O_APPEND)\n"
+                    "os.write(f, b'12'); os.lseek(f, 0, 0); os.write(f, b'34')\n"
+                    "os.pwrite(f, b'5', 0); print(os.lseek(f, 0, 1), os.read(f, 9))")],
+            ["-c", ("import traceback\ntry: open('a\\\\b')\nexcept FileNotFoundError as it:\n"
+                    " print(len(traceback.extract_tb(it.__traceback__)))")],
+            ["-c", "import json, pkgutil as p; print(list(p.iter_modules(json.__path__))[-1][1:])"],
+            ["-c", "import atexit, sys; atexit.register(lambda: print(sys.last_value)); [][0]"],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
             with self.subTest(args):
@@ -169,6 +180,28 @@ class Interpreter(unittest.TestCase):
         files = {"a/m.py": "X = 1", "b/a/m.py": "X = 2"}
         code = "import os; os.chdir('b'); import m; print(m.X)"
         self.assertEqual(self.succeed(code, files=files, env={"PYTHONPATH": "a"}).stdout, b"1\n")
+
+    def test_a_zip_file_on_the_search_path_comes_before_the_library(self):
+        archive = io.BytesIO()
+        with zipfile.ZipFile(archive, "w") as modules:
+            modules.writestr("statistics.py", "print('mine')")
+            modules.writestr("sitecustomize.py", "print('site')")
+        options = {"files": {"a.zip": archive.getvalue()}, "env": {"PYTHONPATH": "a.zip"}}
+        self.assertEqual(self.succeed("import statistics", **options).stdout, b"site\nmine\n")
+
+    def test_a_job_of_a_map_does_not_bring_back_its_deleted_file(self):
+        Path("gone").write_text("old")
+        code = "print('x' * (1 << 20)) if 'first' in sys.argv else open('gone', 'a').write('!')"
+        Path("first").touch()
+        line = [mesh.binary, "map", "-j2", "--on", "here", "--file", "{}", "--output-dir", ".",
+                INTERPRETER, "-c", f"import sys; {code}", "{}", ":::", "first", "gone"]
+        with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as run:
+            # Both jobs have read their files, and the second one's are written after this output.
+            run.stdout.read(1)
+            os.remove("gone")
+            run.stdout.read()
+            self.assertIn(b"gone has changed during the run", run.stderr.read())
+        self.assertFalse(os.path.exists("gone"))
 
     def test_a_traceback_shows_the_line_of_an_indented_snippet(self):
         result = evalmesh.run(INTERPRETER, ["-c", "  text = ''\n  text + 1"])

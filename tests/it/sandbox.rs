@@ -178,9 +178,9 @@ fn a_file_does_not_replace_the_redirected_output() {
     fs::write(home.folder.path("b"), "").unwrap();
     let args = ["run", "--file", "d/b=b", "--output-dir", ".", "--entry", "exit", ENDINGS];
     let mut command = home.command(&args);
-    let log = fs::File::create(home.folder.path("d/a")).unwrap();
+    let log = fs::File::options().append(true).open(home.folder.path("d/a")).unwrap();
     let (_, told, code) = ended(&command.stdout(log).output().unwrap());
-    assert!(code == 125 && told.contains("d/a: it is also /dev/stdout"), "{told}");
+    assert!(code == 125 && told.contains("open for writing"), "{told}");
 }
 
 #[cfg(unix)]
@@ -215,5 +215,31 @@ fn a_trap_replaces_no_dangling_link() {
     let args = ["run", "--file", "d/a", "--output-dir", "out", "--entry", "trap", ENDINGS];
     let (_, told, code) = home.ran(&args);
     assert!(code == 134 && told.contains("1 files are not written back"), "{told}");
-    assert!(home.folder.path("out/d/a").is_symlink());
+    assert!(std::path::Path::new(&home.folder.path("out/d/a")).is_symlink());
+}
+
+#[cfg(unix)]
+#[test]
+fn a_link_into_a_private_directory_becomes_a_private_file() {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    let home = home();
+    let path = |name| home.folder.path(name);
+    fs::create_dir(path("d/private")).unwrap();
+    fs::set_permissions(path("d/private"), fs::Permissions::from_mode(0o700)).unwrap();
+    fs::rename(path("d/a"), path("d/private/key")).unwrap();
+    symlink("private/key", path("d/a")).unwrap();
+    assert_eq!(home.ran(&["run", "--dir", "d", "--entry", "exit", ENDINGS]).2, 0);
+    assert_eq!(fs::symlink_metadata(path("d/a")).unwrap().permissions().mode() & 0o077, 0);
+}
+
+#[cfg(unix)]
+#[test]
+fn a_socket_in_the_output_directory_is_kept() {
+    let home = home();
+    fs::create_dir_all(home.folder.path("o/d")).unwrap();
+    std::os::unix::net::UnixListener::bind(home.folder.path("o/d/a")).unwrap();
+    let args = ["run", "--file", "d/a", "--output-dir", "o", "--entry", "exit", ENDINGS];
+    let (_, told, code) = home.ran(&args);
+    assert!(code == 125 && told.contains("a socket"), "{told}");
 }

@@ -14,7 +14,7 @@ import {
 import { EvalmeshError, LimitExceeded, NodeLost, Trap } from "./errors.js";
 import { collectWarnings, messageOf, warnOnce } from "./errors.js";
 import type { Input, Output, ProgramOptions } from "./programs.js";
-import { listOf, map, noteError, noteProgram, run } from "./programs.js";
+import { OPTION_NAMES, listOf, map, noteError, noteProgram, run, withInherited } from "./programs.js";
 import { running } from "./variants.js";
 
 const START_MILLIS = 60_000;
@@ -60,11 +60,12 @@ export function mapSync(
 }
 
 function ask(job: Job): unknown[] {
-  noteProgram(job.module, job.options, job.inputs);
+  const options = withInherited(job.options, OPTION_NAMES);
+  noteProgram(job.module, options, job.inputs);
   const { port, state } = (link ??= startWorker());
   Atomics.store(state, 0, SENT);
   const ofTool = { accept: running()?.accept, claim: running()?.claimForRequest() };
-  port.postMessage({ ...job, options: { ...job.options, ...ofTool } });
+  port.postMessage({ ...job, options: { ...options, ...ofTool } });
   if (Atomics.wait(state, 0, SENT, START_MILLIS) === "timed-out") {
     link = undefined;
     port.close();

@@ -6,7 +6,7 @@ import { types } from "node:util";
 import { EvalmeshError } from "./errors.js";
 import { bytesOf } from "./events.js";
 import { noteUncached, noteUntracked } from "./paths.js";
-import { events } from "./programs.js";
+import { events, withInherited } from "./programs.js";
 
 /** A `Uint16Array` holds the bits of `f16` numbers. */
 export type Numbers = Float32Array | Uint32Array | Int32Array | Uint16Array;
@@ -87,8 +87,10 @@ export function gpuMap(
   shader: string,
   inputs: Iterable<GpuInputs> | AsyncIterable<GpuInputs>,
   outputs: Record<string, Shape> = {},
-  { jobs = 8, on = "anywhere", ...options }: GpuOptions & { jobs?: number } = {},
+  given: GpuOptions & { jobs?: number } = {},
 ): AsyncGenerator<GpuResult | EvalmeshError, void> {
+  const names = ["jobs", "on", "grid", "groups", "deviceClass", "entry", "timeout"];
+  const { jobs = 8, on = "anywhere", ...options } = withInherited(given, names);
   if (!(jobs >= 1)) throw invalid("jobs", "must be at least 1");
   return results(requestOf(shader, outputs, { ...options, on }), inputs, jobs);
 }

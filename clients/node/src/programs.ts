@@ -43,6 +43,17 @@ export interface ProgramOptions extends Input {
   check?: boolean;
 }
 
+export const OPTION_NAMES = [
+  ...["args", "stdin", "files", "env", "entry", "dirs", "on", "check"],
+  ...["timeout", "cpu", "memory", "output"],
+];
+
+/** A copy of `options`. Spreading alone would lose inherited ones, and getters of a class. */
+export function withInherited<T extends object>(options: T, names: string[]): T {
+  const present = names.filter((name) => Reflect.get(options, name) !== undefined);
+  return { ...options, ...Object.fromEntries(present.map((it) => [it, Reflect.get(options, it)])) };
+}
+
 /** The outcome of a program. A trap or an exit status other than 0 is cached like a success. */
 export interface Output {
   /** The exit status, or `null` after a trap. */
@@ -65,8 +76,9 @@ type OnOutput = (channel: "stdout" | "stderr", data: Uint8Array) => void;
  */
 export async function run(
   module: string | Uint8Array,
-  { onOutput, check, ...options }: ProgramOptions & { onOutput?: OnOutput } = {},
+  given: ProgramOptions & { onOutput?: OnOutput } = {},
 ): Promise<Output> {
+  const { onOutput, check, ...options } = withInherited(given, [...OPTION_NAMES, "onOutput"]);
   const seen: Record<Channel, Buffer[]> = { stdout: [], stderr: [] };
   let end: unknown;
   try {
@@ -111,8 +123,9 @@ export async function run(
 export function map(
   module: string | Uint8Array,
   inputs: Iterable<Input>,
-  { check, ...options }: ProgramOptions = {},
+  given: ProgramOptions = {},
 ): AsyncGenerator<Output | EvalmeshError, void> {
+  const { check, ...options } = withInherited(given, OPTION_NAMES);
   return outcomes(requestOf(module, options, inputs), check);
 }
 
@@ -244,7 +257,10 @@ function byName<T, U>(
   if (typeof values !== "object" || Symbol.iterator in values || values instanceof Promise) {
     throw new TypeError(`\`${option}\` must be an object whose keys are the names in the program`);
   }
-  return Object.fromEntries(Object.entries(values).map(([name, it]) => [name, convert(it)]));
+  const converted: [string, U][] = [];
+  // Inherited ones too, as in the `env` of Node's `spawn`.
+  for (const name in values) converted.push([name, convert(values[name] as T)]);
+  return Object.fromEntries(converted);
 }
 
 function outcomeOf(data: unknown, check?: boolean): Output | Trap {

@@ -27,6 +27,20 @@ test("files go in and out, with and without blocking", async () => {
   throws(() => runSync(COMPRESS, { memory: Infinity }), /must be finite/);
 });
 
+test("options may be inherited, or getters of a class", async () => {
+  const rot13 = join(ROOT, "examples/guests/rot13.wasm");
+  class Options {
+    readonly #text = "a";
+    get stdin() {
+      return this.#text;
+    }
+  }
+  for (const options of [new Options(), Object.create({ stdin: "a" }) as Options]) {
+    deepEqual((await run(rot13, options)).stdout, Buffer.from("n"));
+    deepEqual(runSync(rot13, options).stdout, Buffer.from("n"));
+  }
+});
+
 test("a limit and a trap are errors with the output so far", async () => {
   const grow = { entry: "grow", memory: 1 << 20 };
   const exceeded = { constructor: LimitExceeded, kind: "node", limit: "memory", stdout };

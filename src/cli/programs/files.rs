@@ -17,11 +17,11 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use walkdir::{DirEntry, WalkDir};
 
-use super::write_back::{self, NewDirectory, Replaces, Target, WriteError};
+use super::write_back::{self, FileVersion, NewDirectory, Replaces, Target, WriteError};
 use crate::cli::{Failure, exit, note, printable};
 use crate::eval::Answer;
 use crate::program_inputs::{GIT, InputError, Inputs, inner_name, read_bounded, read_found};
-use crate::reply::{OutputFile, Reply, Status};
+use crate::reply::{OutputFile, Status};
 use crate::request::mounts::{Access, NameChanges};
 use crate::request::{Engine, Request, Slot, Source};
 
@@ -52,14 +52,14 @@ pub(crate) struct NamedFile {
     name: String,
     /// Its real path. A pipe has none, and keeps the one that was given.
     path: PathBuf,
+    version: Option<FileVersion>,
 }
 
 impl NamedFile {
+    /// Must be called before the file is read, so that no later edit goes unnoticed.
     pub(crate) fn new(name: &str, path: &Path) -> Result<Self, Failure> {
-        Ok(Self {
-            name: inner_name(name)?,
-            path: path.canonicalize().unwrap_or_else(|_| path.to_owned()),
-        })
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        Ok(Self { name: inner_name(name)?, version: FileVersion::of(&path), path })
     }
 }
 
@@ -192,7 +192,11 @@ impl Mounts {
         if let Ok(path) = fs::canonicalize("/dev/stdin")
             && path.is_file()
         {
-            self.files.push(NamedFile { name: String::new(), path });
+            self.files.push(NamedFile {
+                name: String::new(),
+                version: FileVersion::of(&path),
+                path,
+            });
         }
     }
 
@@ -273,7 +277,6 @@ impl Mounts {
                 }
             };
             self.check_not_read_only(dir, name)?;
-            check_not_redirected(&dir.join(name), &answer.reply)?;
             let target = Target { dir, name, file, replaces, moved_from: None };
             targets.push(Target { moved_from: self.origin(&target, &names, own_files), ..target });
         }
@@ -295,7 +298,7 @@ impl Mounts {
     /// A program that edits its inputs in place has no output for one that needs no change. The
     /// output of an earlier run would then pass for this one's.
     fn warn_of_older_outputs(&self, dir: &Path, answer: &Answer, own_files: &[NamedFile]) {
-        for NamedFile { name, path } in self.files.iter().chain(own_files) {
+        for NamedFile { name, path, .. } in self.files.iter().chain(own_files) {
             let older = dir.join(name);
             let is_written = || answer.reply.written_files().any(|it| it.path.as_str() == name);
             if !self.is_for_shader
@@ -320,6 +323,7 @@ impl Mounts {
             // A new file has no real path yet.
             let mut real = path.ancestors().flat_map(Path::canonicalize);
             path.is_symlink()
+                || path.metadata().is_ok_and(|it| has_hard_links(&it))
                 || (!self.aliased.is_empty() && real.any(|it| self.aliased.contains(&it)))
         };
         let aliased: Vec<_> = targets.iter().map(Target::path).filter(is_aliased).collect();
@@ -413,7 +417,9 @@ impl Mounts {
 
     /// Whether a file was written, or moved to this path, after the inputs were read.
     fn has_changed(&self, path: &Path) -> bool {
-        let (Some(started), Ok(changed)) = (self.started, time_of_change(path)) else {
+        let (Some(started), Some(FileVersion { changed, .. })) =
+            (self.started, FileVersion::of(path))
+        else {
             return false;
         };
         // A time in the future is that of another machine's clock.
@@ -442,13 +448,17 @@ impl Mounts {
         if let Some(given) = self.given_at(dir, name) {
             return Replaces::Only(given);
         }
-        // These inputs are not kept in memory, so their times must do.
-        if let Ok(path) = dir.join(name).canonicalize()
-            && (self.is_for_shader
-                || self.contains(&path)
-                || self.files.iter().chain(own_files).any(|file| file.path == path))
-            && self.has_changed(&path)
-        {
+        // A file that has been deleted has no real path.
+        let real = dir.join(name).canonicalize();
+        let Ok(path) = real.or_else(|_| dir.canonicalize().map(|dir| dir.join(name))) else {
+            return Replaces::Anything;
+        };
+        let named = self.files.iter().chain(own_files).find(|file| file.path == path);
+        if let Some(version) = named.and_then(|file| file.version) {
+            return Replaces::Version(version);
+        }
+        // Nothing was noted of these inputs, so their times must do.
+        if (self.is_for_shader || self.contains(&path)) && self.has_changed(&path) {
             return Replaces::Nothing;
         }
         Replaces::Anything
@@ -478,34 +488,8 @@ impl Mounts {
     }
 }
 
-/// Fails if the program's stdout or stderr goes to a file that it has also written by name.
-fn check_not_redirected(path: &Path, reply: &Reply) -> Result<(), Failure> {
-    for (stream, output) in [("/dev/stdout", &reply.stdout), ("/dev/stderr", &reply.stderr)] {
-        if output.as_ref().is_some_and(|it| !it.is_empty())
-            && let Ok(real) = path.canonicalize()
-            && fs::canonicalize(stream).is_ok_and(|it| it == real)
-        {
-            let message = format!("cannot write {}: it is also {stream}", path.display());
-            return Err(Failure::new(exit::FAILED, message, "redirect that to another file"));
-        }
-    }
-    Ok(())
-}
-
 fn shown(path: &Path) -> String {
     printable(&path.to_string_lossy())
-}
-
-/// The ctime where there is one, since `mv` and `cp -p` keep the mtime.
-fn time_of_change(path: &Path) -> io::Result<SystemTime> {
-    let metadata = path.symlink_metadata()?;
-    #[cfg(unix)]
-    if let (Ok(seconds), Ok(nanos)) =
-        (metadata.ctime().try_into(), metadata.ctime_nsec().try_into())
-    {
-        return Ok(SystemTime::UNIX_EPOCH + std::time::Duration::new(seconds, nanos));
-    }
-    metadata.modified()
 }
 
 #[cfg(unix)]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tempfile::TempPath;
 
@@ -41,6 +41,35 @@ pub(super) enum Replaces<'a> {
     Nothing,
     /// The program saw this content.
     Only(&'a [u8]),
+    /// The program saw this version, whose content is not kept.
+    Version(FileVersion),
+}
+
+/// Differs once a file is written or replaced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct FileVersion {
+    inode: u64,
+    len: u64,
+    pub(super) changed: SystemTime,
+}
+
+impl FileVersion {
+    /// `None` if there is no such file. A symlink is not followed.
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        let metadata = path.symlink_metadata().ok()?;
+        // The ctime where there is one, since `mv` and `cp -p` keep the mtime.
+        #[cfg(unix)]
+        let (inode, changed) = {
+            use std::os::unix::fs::MetadataExt;
+
+            let seconds = metadata.ctime().try_into().ok()?;
+            let since_epoch = Duration::new(seconds, metadata.ctime_nsec().try_into().ok()?);
+            (metadata.ino(), SystemTime::UNIX_EPOCH + since_epoch)
+        };
+        #[cfg(not(unix))]
+        let (inode, changed) = (0, metadata.modified().ok()?);
+        Some(Self { inode, len: metadata.len(), changed })
+    }
 }
 
 #[derive(Debug)]
@@ -196,17 +225,23 @@ impl Target<'_> {
             Replaces::Anything => true,
             Replaces::Nothing => path.symlink_metadata().is_err(),
             Replaces::Only(given) => has_content(path, given),
+            Replaces::Version(given) => {
+                path.canonicalize().is_ok_and(|real| FileVersion::of(&real) == Some(given))
+            }
         }
     }
 
     /// Writes the content beside `path`. `None` if the file has it already, and so keeps its time.
     fn stage(&self, path: &Path) -> io::Result<Option<TempPath>> {
-        if path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
-            return Err(io::ErrorKind::IsADirectory.into());
+        match path.symlink_metadata() {
+            Ok(found) if found.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),
+            Ok(found) if !found.is_file() && !found.is_symlink() => {
+                return Err(io::Error::other("it is a pipe, a socket or a device"));
+            }
+            _ => {}
         }
-        // A symlink stands for its target.
-        let old = path.metadata().ok();
-        let old = old.filter(fs::Metadata::is_file).map(|old| old.permissions());
+        // A symlink stands for its target, which may be in a private directory.
+        let old = path.is_file().then(|| self.effective_permissions(path)).transpose()?;
         // A moved file brings its mode, and may replace a symlink whose target is written too.
         if !(self.moved_from.is_some() && self.may_replace(path))
             && old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
@@ -218,7 +253,7 @@ impl Target<'_> {
         check_replaceable(path)?;
         // A rename asks only for the permissions of the directory.
         #[cfg(unix)]
-        if old.is_some() && !matches!(self.replaces, Replaces::Anything) {
+        if old.is_some() && !(path.is_symlink() && matches!(self.replaces, Replaces::Anything)) {
             rustix::fs::access(path, rustix::fs::Access::WRITE_OK)?;
             // What that process writes later would go to a file without a name.
             if crate::observe::is_open(path, crate::observe::Opened::ForWriting) {
@@ -257,7 +292,7 @@ impl Target<'_> {
         moved.chain(old).reduce(narrow)
     }
 
-    /// Those of a file that is moved here, less what the directories that it leaves have denied.
+    /// Those of a file whose content comes here, less what the directories that it leaves deny.
     fn effective_permissions(&self, moved: &Path) -> io::Result<fs::Permissions> {
         let own = moved.metadata()?.permissions();
         #[cfg(unix)]

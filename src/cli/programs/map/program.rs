@@ -51,6 +51,14 @@ pub(super) struct Programs<'a> {
     outputs: RefCell<Outputs>,
 }
 
+/// A job that has its answer.
+pub(super) struct Done {
+    answer: Answer,
+    report: Report,
+    took: Duration,
+    own_files: Vec<NamedFile>,
+}
+
 impl<'a> Programs<'a> {
     pub(super) async fn new(args: &'a MapArgs, mut words: Vec<String>) -> Result<Self, Failure> {
         let (files, shared): (Vec<_>, Vec<_>) =
@@ -144,15 +152,19 @@ impl<'a> Programs<'a> {
         })
     }
 
-    /// Writes the files of a job. Returns how many have no place.
-    fn write_files(&self, input: &str, answer: &Answer) -> Result<usize, Failure> {
+    /// Those files and its standard input, as they are now.
+    fn own_files(&self, input: &str) -> Result<Vec<NamedFile>, Failure> {
         let named = |(name, path): (String, String)| NamedFile::new(&name, Path::new(&path));
         // Standard input has no name in the program.
         let stdin = self.args.stdin.iter().map(|path| (String::new(), fill(path, input)));
-        let own_files =
-            self.files_of(input).chain(stdin).map(named).collect::<Result<Vec<_>, _>>()?;
+        self.files_of(input).chain(stdin).map(named).collect()
+    }
+
+    /// Writes the files of a job. Returns how many have no place.
+    fn write_files(&self, input: &str, done: &Done) -> Result<usize, Failure> {
+        let Done { answer, own_files, .. } = done;
         let Some(template) = self.args.run.printing.output_dir() else {
-            return self.mounts.write_job(answer, None, &own_files);
+            return self.mounts.write_job(answer, None, own_files);
         };
         let directory = match template.to_str() {
             Some(text) => fill(text, input).into(),
@@ -160,7 +172,7 @@ impl<'a> Programs<'a> {
         };
         let files = self.mounts.outside(answer);
         self.outputs.borrow().check(&directory, &files)?;
-        let unwritten = self.mounts.write_job(answer, Some(&directory), &own_files)?;
+        let unwritten = self.mounts.write_job(answer, Some(&directory), own_files)?;
         self.outputs.borrow_mut().add(input, &directory, &files);
         Ok(unwritten)
     }
@@ -171,13 +183,14 @@ impl<'a> Programs<'a> {
 }
 
 impl Runner for Programs<'_> {
-    type Done = (Answer, Report, Duration);
+    type Done = Done;
 
     fn capacity(&self) -> usize {
         self.capacity
     }
 
     async fn run(&self, input: &str, _: bool) -> Result<Option<Self::Done>, Failure> {
+        let own_files = self.own_files(input)?;
         let (request, conversion) = self.shader.bind(self.request(input)?)?;
         let started = Stopwatch::start();
         let place = async |request| {
@@ -202,19 +215,22 @@ impl Runner for Programs<'_> {
                     run::compare_with_cached(&self.node, &request, &answer).await;
                 }
                 let has_output_dir = self.args.run.printing.output_dir().is_some();
-                Ok(Some((conversion.apply(answer, has_output_dir)?, report, started.elapsed())))
+                let answer = conversion.apply(answer, has_output_dir)?;
+                Ok(Some(Done { answer, report, took: started.elapsed(), own_files }))
             }
             Err(error) => Err(live::with_output(&self.node, request, error.into()).await),
         }
     }
 
-    fn judge((answer, report, _): &Self::Done) -> (bool, bool) {
+    fn judge(Done { answer, report, .. }: &Done) -> (bool, bool) {
         (answer.reply.status.is_ok(), report.node.is_none() && answer.origin != Origin::Computed)
     }
 
     fn finish(&self, input: &str, done: Self::Done) -> Result<Job, Failure> {
-        let ((is_ok, is_cached), (answer, report, took)) = (Self::judge(&done), done);
-        let unwritten = self.write_files(input, &answer).map_err(|it| it.after(&answer.reply))?;
+        let (is_ok, is_cached) = Self::judge(&done);
+        let unwritten =
+            self.write_files(input, &done).map_err(|it| it.after(&done.answer.reply))?;
+        let Done { answer, report, took, .. } = done;
         let reply = &answer.reply;
         let mut stderr =
             reply.stderr.as_ref().and_then(Payload::bytes).cloned().unwrap_or_default();

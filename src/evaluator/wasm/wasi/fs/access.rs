@@ -29,6 +29,10 @@ impl FileSystem {
         if self.is_reserved(path) {
             return Err(Errno::Perm);
         }
+        // On Windows it would separate names, so the paths in a reply have none.
+        if path.contains('\\') {
+            return Err(Errno::Ilseq);
+        }
         let Some(MountTable(mounts)) = &self.mounts else { return Ok(()) };
         let contains_read_only = mounts
             .range(format!("{path}/")..)

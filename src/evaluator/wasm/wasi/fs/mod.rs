@@ -132,8 +132,8 @@ impl FileSystem {
                 resolved.truncate(parent);
                 continue;
             }
-            // The paths in a reply must not contain these characters.
-            if part.contains(['\0', '\\']) {
+            // From ABI 3 on, a name with a backslash is missing, and only making it fails.
+            if part.contains('\0') || (self.abi == WasmAbi::V2 && part.contains('\\')) {
                 return Err(Errno::Ilseq);
             }
             if !resolved.is_empty() {
