@@ -368,6 +368,14 @@ def test_a_pointer_to_an_element_is_refused_with_its_line():
         evalmesh.gpu(text, {"x": [1]}, {"y": 1})
 
 
+def test_a_function_that_gets_the_whole_id_needs_a_grid_of_numbers():
+    more = "fn at(p: vec3u) -> u32 { return p.y * 8 + p.x; }"
+    text, x = shader(body="y[at(id)] = x[at(id)];", more=more), MATRIX.ravel()
+    same(evalmesh.gpu(text, {"x": x}, {"y": "x"}, grid=(8, 3))["y"], x)
+    with pytest.raises(evalmesh.Error, match="whole id"):
+        evalmesh.gpu(text, {"x": x}, {"y": "x"}, grid="y")
+
+
 def test_equal_strides_of_unrelated_factors_need_a_grid():
     text = shader(body="y[id.z * 6 + id.y * u32(x[0]) * 3 + id.x] = 1;")
     for grid in (None, "y"):

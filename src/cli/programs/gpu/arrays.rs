@@ -367,6 +367,10 @@ impl OutputFiles {
         for (name, bytes) in files {
             let data = Payload::from(bytes);
             if name == "stdout" || name == "stdout.npy" {
+                if converted.stdout.as_ref().is_some_and(|it| !it.is_empty()) {
+                    let why = "`stdout` is standard output already: rename one of them".to_owned();
+                    return Err(Refusal::Binding { name, why }.into());
+                }
                 converted.stdout = Some(data);
             } else {
                 converted.files.push(OutputFile { path: name.parse()?, executable: false, data });

@@ -69,10 +69,6 @@ fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Ref
         }
         return refuse(NOT_OWN);
     };
-    // A function that gets the whole id may read a direction that has no invocations.
-    if entry.uses_whole_id && entry.dimensions < 3 {
-        return refuse(NOT_OWN);
-    }
     let grid = covering(entry, first)?;
     for other in bound.iter().filter(|it| it.variable.is_writable) {
         if covering(entry, other)? != grid {
@@ -177,18 +173,23 @@ fn covering(entry: &EntryPoint, array: &Bound<'_>) -> Result<Vec<usize>, Refusal
         let why = "it is a structure of a fixed size: give a `grid` of invocations in x, y and z";
         return Err(variable.refuse(&variable.name, why));
     }
+    // A function that gets the whole id may read a direction that has no invocations.
+    if entry.uses_whole_id && entry.dimensions < 3 {
+        let why = "the shader uses the whole id, and so does not show how many dimensions it has: \
+                   give a `grid` of numbers, the invocations in x, y and z";
+        return Err(variable.refuse(&variable.name, why));
+    }
     if elements.len() == entry.dimensions {
         return Ok(elements.iter().rev().copied().collect());
     }
-    if entry.dimensions == 1 && !entry.uses_whole_id {
+    if entry.dimensions == 1 {
         return Ok(vec![count(elements)]);
     }
     let why = format!(
-        "its elements have the shape {}, and `{}` runs in {}{} dimensions; {ADVICE}",
+        "its elements have the shape {}, and `{}` runs in {} dimensions; {ADVICE}",
         show(elements),
         entry.name,
         entry.dimensions,
-        if entry.uses_whole_id { " or more" } else { "" },
     );
     Err(variable.refuse(&variable.name, &why))
 }
