@@ -112,7 +112,7 @@ fn the_grid_follows_from_the_output_unless_that_is_in_doubt() {
         ("8", ID, "b[id.y * 65535 * 8 + id.x] = 1;", &[5, 20], "just one element"),
         ("8", ID, "b[id.y * a[4] + id.x] = 1;", &[5, 20], "just one element"),
         ("8, 8", ID, "b[id.x] = 1;", &[100], "runs in 2 dimensions"),
-        ("8", ID, "whole(id); b[id.x] = 1;", &[100], "just one element"),
+        ("8", ID, "whole(id); b[id.x] = 1;", &[100], "uses the whole id"),
         ("8", ID, "b[id.x] = id.y;", &[5, 20], "just one element"),
         ("8", ID, "b[id.x / 8] = w;", &[8], "just one element"),
         ("8", ID, "b[id.x * 2] = 1;", &[8], "just one element"),
