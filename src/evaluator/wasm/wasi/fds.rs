@@ -15,7 +15,7 @@ use super::super::host_call::{Errno, GuestMemory, HostError, HostResult};
 use super::super::limits::MAX_OPEN_FILES;
 use super::Wasi;
 use super::abi::{fdflags, filetype, rights};
-use super::fs::{Entry, FileId};
+use super::fs::{Entry, FileId, ROOT_INODE};
 use crate::request::WasmAbi;
 
 /// The descriptor of the directory `/`, which is open from the start.
@@ -32,6 +32,8 @@ pub(super) struct Fd {
     /// WASI's `fdflags`, such as `APPEND`.
     pub(super) flags: u16,
     pub(super) dropped: DroppedRights,
+    /// Whether it is the directory that was open from the start, under whatever number.
+    is_preopen: bool,
 }
 
 /// The rights that a program has given up with `fd_fdstat_set_rights`. Always empty in ABI 2.
@@ -54,8 +56,10 @@ pub(super) enum FdKind {
         position: u64,
     },
     /// `path` is relative to the root, whose own path is empty. `listing` is the snapshot that
-    /// `fd_readdir` iterates over; it is empty until the first call.
+    /// `fd_readdir` iterates over; it is empty until the first call. Once the directory is removed,
+    /// another one may get its path, but not its `inode`.
     Directory {
+        inode: u64,
         path: String,
         listing: Vec<(String, Entry)>,
     },
@@ -65,7 +69,7 @@ impl FdKind {
     /// The host memory that is charged for this descriptor.
     pub(super) fn usage(&self) -> Usage {
         match self {
-            Self::Directory { path, listing } => {
+            Self::Directory { path, listing, .. } => {
                 listing.iter().fold(Usage::name(path), |usage, (name, _)| usage + Usage::name(name))
             }
             Self::Stdin | Self::Stdout | Self::Stderr | Self::File { .. } => Usage::default(),
@@ -80,7 +84,7 @@ pub(super) fn initial(abi: WasmAbi) -> Vec<Option<Fd>> {
         stream(FdKind::Stdin, rights::FD_READ),
         stream(FdKind::Stdout, rights::FD_WRITE),
         stream(FdKind::Stderr, rights::FD_WRITE),
-        Some(Fd::directory(String::new(), abi)),
+        Some(Fd { is_preopen: true, ..Fd::directory(ROOT_INODE, String::new(), abi) }),
     ]
 }
 
@@ -94,11 +98,11 @@ fn directory_rights(abi: WasmAbi) -> u64 {
 
 impl Fd {
     pub(super) fn new(kind: FdKind, rights: u64, flags: u16) -> Self {
-        Self { kind, rights, flags, dropped: DroppedRights::default() }
+        Self { kind, rights, flags, dropped: DroppedRights::default(), is_preopen: false }
     }
 
-    pub(super) fn directory(path: String, abi: WasmAbi) -> Self {
-        Self::new(FdKind::Directory { path, listing: Vec::new() }, directory_rights(abi), 0)
+    pub(super) fn directory(inode: u64, path: String, abi: WasmAbi) -> Self {
+        Self::new(FdKind::Directory { inode, path, listing: Vec::new() }, directory_rights(abi), 0)
     }
 
     /// The rights available to descriptors that are opened through this one.
@@ -147,7 +151,10 @@ impl Wasi {
     pub(super) fn entry(&self, fd: u32) -> Result<Entry, Errno> {
         match &self.fd(fd)?.kind {
             FdKind::File { id, .. } => Ok(Entry::File(*id)),
-            FdKind::Directory { path, .. } => self.fs.get(path).ok_or(Errno::Noent),
+            FdKind::Directory { path, .. } if self.abi == WasmAbi::V2 => {
+                self.fs.get(path).ok_or(Errno::Noent)
+            }
+            FdKind::Directory { inode, .. } => Ok(Entry::Directory(*inode)),
             FdKind::Stdin | FdKind::Stdout | FdKind::Stderr => Err(Errno::Badf),
         }
     }
@@ -167,9 +174,12 @@ impl Wasi {
         Ok(())
     }
 
-    /// The path of a directory descriptor.
+    /// The path of a directory descriptor. `Noent` if the directory has been removed.
     pub(super) fn directory(&self, fd: u32) -> Result<&str, Errno> {
         match &self.fd(fd)?.kind {
+            FdKind::Directory { inode, .. } if self.fs.is_removed(Entry::Directory(*inode)) => {
+                Err(Errno::Noent)
+            }
             FdKind::Directory { path, .. } => Ok(path),
             _ => Err(Errno::Notdir),
         }
@@ -198,15 +208,17 @@ impl Wasi {
         Ok(())
     }
 
-    /// Adds a descriptor under the lowest free number from 3 on. Numbers 0 to 2 are never reused,
-    /// so that text printed after closing a standard stream cannot end up in a file.
-    pub(super) fn open(&mut self, fd: Fd) -> Result<u32, HostError> {
+    /// The lowest free number from 3 on. Numbers 0 to 2 are never reused, so that text printed
+    /// after closing a standard stream cannot end up in a file.
+    pub(super) fn free_number(&self) -> Result<usize, Errno> {
         let first = PREOPEN_FD as usize;
         let free = self.fds.iter().skip(first).position(Option::is_none);
         let index = free.map_or(self.fds.len(), |free| first + free);
-        if index >= MAX_OPEN_FILES {
-            return Err(Errno::Mfile.into());
-        }
+        if index < MAX_OPEN_FILES { Ok(index) } else { Err(Errno::Mfile) }
+    }
+
+    pub(super) fn open(&mut self, fd: Fd) -> Result<u32, HostError> {
+        let index = self.free_number()?;
         self.budget.charge(fd.kind.usage())?;
         if let FdKind::File { id, .. } = fd.kind {
             self.fs.retain(id);
@@ -339,9 +351,11 @@ impl Wasi {
 
     /// Returns an error if this is not the descriptor of `/`.
     fn check_preopen(&self, fd: u32) -> HostResult {
-        match self.fd(fd)?.kind {
-            FdKind::Directory { .. } if fd == PREOPEN_FD => Ok(()),
-            _ => Err(Errno::Badf.into()),
-        }
+        let found = self.fd(fd)?;
+        let is_preopen = match self.abi {
+            WasmAbi::V2 => fd == PREOPEN_FD && matches!(found.kind, FdKind::Directory { .. }),
+            WasmAbi::V3 => found.is_preopen,
+        };
+        if is_preopen { Ok(()) } else { Err(Errno::Badf.into()) }
     }
 }

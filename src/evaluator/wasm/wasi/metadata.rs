@@ -41,7 +41,7 @@ impl Wasi {
     ) -> HostResult {
         let stat = if self.fd(fd)?.is_stream() {
             // A stream reports its descriptor as its inode.
-            filestat(filetype::UNKNOWN, fd.into(), 0, FileTimes::FIXED)
+            filestat(filetype::UNKNOWN, fd.into(), 1, 0, FileTimes::FIXED)
         } else {
             self.entry_stat(self.entry(fd)?)
         };
@@ -50,7 +50,14 @@ impl Wasi {
 
     /// Encodes the `filestat` of a file or directory.
     pub(super) fn entry_stat(&mut self, entry: Entry) -> [u8; 64] {
-        filestat(entry.filetype(), entry.inode(), self.size(entry), self.fs.times(entry))
+        let link_count = self.fs.link_count(entry);
+        filestat(
+            entry.filetype(),
+            entry.inode(),
+            link_count,
+            self.size(entry),
+            self.fs.times(entry),
+        )
     }
 
     pub(super) fn fd_filestat_set_size(
@@ -82,8 +89,8 @@ impl Wasi {
     /// Fills a buffer with directory entries, starting at the index `cookie`. Writes the number of
     /// bytes filled to `used_ptr`.
     ///
-    /// Cookie 0 stores a snapshot of the listing in the descriptor, and charges it to the
-    /// program's budget of host memory. Other cookies continue in that snapshot, so removing
+    /// The first call and cookie 0 store a snapshot of the listing in the descriptor, and charge it
+    /// to the program's budget of host memory. Other cookies continue in that snapshot, so removing
     /// files during the iteration skips no entry.
     pub(super) fn fd_readdir(
         &mut self,
@@ -94,14 +101,21 @@ impl Wasi {
         cookie: u64,
         used_ptr: u32,
     ) -> HostResult {
-        let path = self.directory(fd)?.to_owned();
-        if cookie == 0 {
+        let path = match self.directory(fd) {
+            // A directory is empty when it is removed.
+            Err(Errno::Noent) => return memory.write_len(used_ptr, 0),
+            path => path?.to_owned(),
+        };
+        let FdKind::Directory { inode, ref listing, .. } = self.fd(fd)?.kind else {
+            return Err(Errno::Notdir.into());
+        };
+        if cookie == 0 || (self.abi >= WasmAbi::V3 && listing.is_empty()) {
             let itself = self.fs.get(&path).ok_or(Errno::Noent)?;
             let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
             let parent = self.fs.get(parent).ok_or(Errno::Noent)?;
             let mut listing = vec![(".".to_owned(), itself), ("..".to_owned(), parent)];
             listing.extend(self.fs.list(&path));
-            let snapshot = FdKind::Directory { path, listing };
+            let snapshot = FdKind::Directory { inode, path, listing };
             self.budget.charge(snapshot.usage())?;
             let old = std::mem::replace(&mut self.fd_mut(fd)?.kind, snapshot);
             self.budget.refund(old.usage());
@@ -136,8 +150,8 @@ impl Wasi {
 }
 
 /// Encodes WASI's `filestat`.
-fn filestat(filetype: u8, inode: u64, size: u64, times: FileTimes) -> [u8; 64] {
-    let (device, link_count) = (1, 1);
+fn filestat(filetype: u8, inode: u64, link_count: u64, size: u64, times: FileTimes) -> [u8; 64] {
+    let device = 1;
     let FileTimes { accessed, modified, changed } = times;
     // The file type is one byte, padded to eight.
     let fields = [device, inode, filetype.into(), link_count, size, accessed, modified, changed];

@@ -100,6 +100,10 @@ impl Wasi {
     /// Returns the new descriptor.
     pub(super) fn open_path(&mut self, opening: Opening) -> Result<u32, HostError> {
         let Opening { target, oflags, base_rights, flags, withheld } = opening;
+        // A call that fails must not truncate or create the file.
+        if self.abi >= WasmAbi::V3 {
+            self.free_number()?;
+        }
         let Resolved { path, must_be_directory, .. } = target;
         let has = |flag| oflags & flag != 0;
         let must_be_directory = must_be_directory || has(oflags::DIRECTORY);
@@ -111,7 +115,7 @@ impl Wasi {
             Some(Entry::Directory(_)) if wants_write || has(oflags::CREAT) => {
                 return Err(Errno::Isdir.into());
             }
-            Some(Entry::Directory(_)) => Fd::directory(path, self.abi),
+            Some(Entry::Directory(inode)) => Fd::directory(inode, path, self.abi),
             Some(Entry::File(_)) if must_be_directory => return Err(Errno::Notdir.into()),
             Some(Entry::File(id)) => {
                 if wants_write {

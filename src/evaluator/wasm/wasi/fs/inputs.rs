@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::super::super::budget::{Budget, Usage};
 use super::super::super::limits::MAX_DIRECTORIES;
 use super::times::Timeline;
-use super::{Data, Entry, File, FileId, FileSystem, parent};
+use super::{Data, Entry, File, FileId, FileSystem, ROOT_INODE, parent};
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::Job;
 use crate::id::Digest;
@@ -60,8 +60,8 @@ impl FileSystem {
         let request = Arc::clone(&job.request);
         let mut fs = Self {
             abi,
-            entries: BTreeMap::from([(String::new(), Entry::Directory(1))]),
-            directory_paths: BTreeMap::from([(1, String::new())]),
+            entries: BTreeMap::from([(String::new(), Entry::Directory(ROOT_INODE))]),
+            directory_paths: BTreeMap::from([(ROOT_INODE, String::new())]),
             files: Vec::new(),
             free_ids: Vec::new(),
             inputs: Inputs {
@@ -72,7 +72,7 @@ impl FileSystem {
             },
             mounts: None,
             timeline: Timeline::default(),
-            last_directory_inode: 1,
+            last_directory_inode: ROOT_INODE,
             directories_left: MAX_DIRECTORIES,
             output_count: 0,
             max_outputs,
@@ -124,6 +124,7 @@ impl FileSystem {
             data: Data::Input(bytes.clone()),
             ref_count: 1,
             is_output: false,
+            is_unlinked: false,
             is_new: false,
         });
         self.inputs.files.push((path.clone(), bytes.clone()));

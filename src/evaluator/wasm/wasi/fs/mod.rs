@@ -36,6 +36,8 @@ use crate::request::mounts::MountTable;
 /// its descriptors are gone.
 pub(super) type FileId = usize;
 
+pub(super) const ROOT_INODE: u64 = 1;
+
 /// A directory or file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Entry {
@@ -70,6 +72,8 @@ struct File {
     ref_count: usize,
     /// Whether the program created, changed or moved it.
     is_output: bool,
+    /// Whether only descriptors refer to it.
+    is_unlinked: bool,
     /// Whether the program created it. Otherwise its id is its index among the inputs.
     is_new: bool,
 }
@@ -90,7 +94,7 @@ pub(super) struct FileSystem {
     /// The table of the request, with `/tmp` added.
     mounts: Option<MountTable>,
     timeline: Timeline,
-    /// The inode of the most recently created directory. The root has 1.
+    /// The inode of the most recently created directory.
     last_directory_inode: u64,
     /// How many more directories the program may create.
     directories_left: usize,
@@ -154,6 +158,19 @@ impl FileSystem {
         self.entries.get(path).copied()
     }
 
+    /// Whether the entry of a descriptor has no path any more. ABI 2 does not tell.
+    pub(super) fn is_removed(&self, entry: Entry) -> bool {
+        self.abi >= WasmAbi::V3
+            && match entry {
+                Entry::Directory(inode) => !self.directory_paths.contains_key(&inode),
+                Entry::File(id) => self.files[id].is_unlinked,
+            }
+    }
+
+    pub(super) fn link_count(&self, entry: Entry) -> u64 {
+        if self.is_removed(entry) { 0 } else { 1 }
+    }
+
     /// Adds an entry at an unused path.
     fn add(&mut self, path: &str, entry: Entry) -> Result<(), LimitHit> {
         self.budget.charge(Usage::name(path))?;
@@ -193,8 +210,13 @@ impl FileSystem {
     pub(super) fn create(&mut self, path: &str) -> Result<FileId, HostError> {
         self.check_replaceable(path)?;
         let id = self.free_ids.pop().unwrap_or(self.files.len());
-        let file =
-            File { data: Data::Written(Vec::new()), ref_count: 1, is_output: false, is_new: true };
+        let file = File {
+            data: Data::Written(Vec::new()),
+            ref_count: 1,
+            is_output: false,
+            is_unlinked: false,
+            is_new: true,
+        };
         match self.files.get_mut(id) {
             Some(slot) => *slot = file,
             None => self.files.push(file),
@@ -270,6 +292,7 @@ impl FileSystem {
                 self.check_replaceable(path)?;
                 self.remove(path);
                 self.record_change_of_parent(path);
+                self.files[id].is_unlinked = true;
                 self.release(id);
                 Ok(())
             }

@@ -91,7 +91,7 @@ impl Timeline {
 
 impl FileSystem {
     pub(in super::super) fn times(&mut self, entry: Entry) -> FileTimes {
-        if self.abi == WasmAbi::V2 {
+        if self.abi == WasmAbi::V2 || self.is_removed_directory(entry) {
             return FileTimes::FIXED;
         }
         let stamp = *self.timeline.stamp(entry);
@@ -118,6 +118,9 @@ impl FileSystem {
         modified: NewTime,
     ) -> Result<(), Errno> {
         self.check_writable(entry)?;
+        if self.is_removed_directory(entry) {
+            return Ok(());
+        }
         self.timeline.change_count += 1;
         let [accessed, modified] = [accessed, modified].map(|time| match time {
             NewTime::Unchanged => None,
@@ -128,6 +131,11 @@ impl FileSystem {
         stamp.accessed = accessed.or(stamp.accessed);
         stamp.modified = modified.or(stamp.modified);
         Ok(())
+    }
+
+    /// Such a directory gets no stamp, since nothing would free that.
+    fn is_removed_directory(&self, entry: Entry) -> bool {
+        matches!(entry, Entry::Directory(_)) && self.is_removed(entry)
     }
 
     /// Records that `path` was added to its directory, or removed from it.

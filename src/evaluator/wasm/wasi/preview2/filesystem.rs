@@ -12,7 +12,7 @@ use super::super::super::termination::contract_violation;
 use super::super::Wasi;
 use super::super::abi::{oflags, rights};
 use super::super::fds::{Fd, FdKind};
-use super::super::fs::{Entry, Resolved};
+use super::super::fs::{Entry, ROOT_INODE, Resolved};
 use super::handles::{Handle, invalid};
 use super::streams::chunk;
 use super::types::{
@@ -58,7 +58,7 @@ impl From<HostError> for Failure {
 pub(super) fn add_to_linker(linker: &mut Linker<impl HasWasi>) -> Result<()> {
     define(&mut interface(linker, "filesystem/preopens")?, "get-directories", |cx, ()| {
         let wasi = wasi(cx)?;
-        match wasi.open(Fd::directory(String::new(), wasi.abi)) {
+        match wasi.open(Fd::directory(ROOT_INODE, String::new(), wasi.abi)) {
             Ok(fd) => Ok(vec![(This::new_own(fd), "/".to_owned())]),
             Err(HostError::Stop(stop)) => Err(Error::new(stop)),
             Err(HostError::Errno(_)) => Err(contract_violation("more than 1,024 descriptors")),
@@ -127,7 +127,8 @@ fn add_contents(types: &mut Interface<'_, impl HasWasi>) -> Result<()> {
     })?;
     method(types, "advise", |cx, (this, ..): (This, u64, u64, Advice)| {
         let wasi = wasi(cx)?;
-        Ok(wasi.refuse_if(wasi.directory(this.rep()).is_ok(), Errno::Badf)?)
+        let is_directory = matches!(wasi.directory(this.rep()), Ok(_) | Err(Errno::Noent));
+        Ok(wasi.refuse_if(is_directory, Errno::Badf)?)
     })?;
     method(types, "sync", |_, _: (This,)| Ok(()))?;
     method(types, "sync-data", |_, _: (This,)| Ok(()))
@@ -199,7 +200,11 @@ fn add_listings(types: &mut Interface<'_, impl HasWasi>) -> Result<()> {
     method(types, "read-directory", |cx, (this,): (This,)| {
         let wasi = wasi(cx)?;
         wasi.entry_of(&this)?;
-        let mut entries = wasi.fs.list(wasi.directory(this.rep())?);
+        let mut entries = match wasi.directory(this.rep()) {
+            // A directory is empty when it is removed.
+            Err(Errno::Noent) => Vec::new(),
+            path => wasi.fs.list(path?),
+        };
         entries.reverse();
         Ok(wasi.new_handle::<DirectoryEntryStream>(Handle::Listing(entries))?)
     })?;
@@ -311,7 +316,7 @@ impl Wasi {
         let times = self.fs.times(entry);
         DescriptorStat {
             kind: entry.into(),
-            link_count: 1,
+            link_count: self.fs.link_count(entry),
             size: self.size(entry),
             accessed: Some(Datetime::from_nanos(times.accessed)),
             modified: Some(Datetime::from_nanos(times.modified)),
