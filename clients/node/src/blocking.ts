@@ -14,7 +14,7 @@ import {
 import { EvalmeshError, LimitExceeded, NodeLost, Trap } from "./errors.js";
 import { collectWarnings, messageOf, warnOnce } from "./errors.js";
 import type { Input, Output, ProgramOptions } from "./programs.js";
-import { OPTION_NAMES, listOf, map, noteError, noteProgram, run, withInherited } from "./programs.js";
+import { beginWait, listOf, map, noteError, noteProgram, plainOptions, run } from "./programs.js";
 import { running } from "./variants.js";
 
 const START_MILLIS = 60_000;
@@ -60,7 +60,7 @@ export function mapSync(
 }
 
 function ask(job: Job): unknown[] {
-  const options = withInherited(job.options, OPTION_NAMES);
+  const options = plainOptions(job.options);
   noteProgram(job.module, options, job.inputs);
   const { port, state } = (link ??= startWorker());
   Atomics.store(state, 0, SENT);
@@ -71,7 +71,9 @@ function ask(job: Job): unknown[] {
     port.close();
     throw new EvalmeshError("unavailable", "the worker thread did not start; use `run` or `map`");
   }
+  const endWait = beginWait(running());
   while (Atomics.load(state, 0) !== ANSWERED) Atomics.wait(state, 0, TAKEN);
+  endWait();
   const reply = receiveMessageOnPort(port)?.message as Packed[] | Packed;
   for (const warning of receiveMessageOnPort(port)?.message as string[]) warnOnce(warning);
   if (!Array.isArray(reply)) throw unpack(reply);

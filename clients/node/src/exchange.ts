@@ -625,7 +625,7 @@ export class Exchange {
 
   /** Keeps a result from being cached that may have been made without a call or a read. */
   #checkTiming(): void {
-    const hasDropped = this.#openChildren.size > 0 || this.#openReads > 0;
+    const hasDropped = this.#openChildren.size > 0 || this.#openReads > 0 || this.timing.isCalling;
     if (!this.#stopWatching || !(hasDropped || this.timing.mayHaveTimedOut)) return;
     // A tool that only sleeps is cached by its next run, which has hits. A tape may have no next.
     const isForReplay = this.isTaped && !hasDropped && !this.timing.hasTimedOut;

@@ -7,6 +7,7 @@ import { EvalmeshError } from "./errors.js";
 import { bytesOf } from "./events.js";
 import { noteUncached, noteUntracked } from "./paths.js";
 import { events, withInherited } from "./programs.js";
+import { noteOwnPromise } from "./timeouts.js";
 
 /** A `Uint16Array` holds the bits of `f16` numbers. */
 export type Numbers = Float32Array | Uint32Array | Int32Array | Uint16Array;
@@ -76,6 +77,7 @@ export async function gpu(
   outputs: Record<string, Shape> = {},
   options: GpuOptions = {},
 ): Promise<GpuResult> {
+  noteOwnPromise();
   return send(requestOf(shader, outputs, options), inputs);
 }
 

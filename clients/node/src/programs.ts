@@ -13,7 +13,12 @@ import {
 import { type Event, attach, bytesOf } from "./events.js";
 import { type Response, post } from "./node.js";
 import { absolute, inodes, noteUntracked } from "./paths.js";
-import { running } from "./variants.js";
+import { noteOutcome } from "./strays.js";
+import { noteOwnPromise } from "./timeouts.js";
+import { type Run, running } from "./variants.js";
+
+/** Stands for any program in warnings about nested calls. */
+const CALL_NAME = "run";
 
 /** One input of `map`. Its arguments and files are added to the common ones. */
 export interface Input {
@@ -43,7 +48,7 @@ export interface ProgramOptions extends Input {
   check?: boolean;
 }
 
-export const OPTION_NAMES = [
+const OPTION_NAMES = [
   ...["args", "stdin", "files", "env", "entry", "dirs", "on", "check"],
   ...["timeout", "cpu", "memory", "output"],
 ];
@@ -52,6 +57,16 @@ export const OPTION_NAMES = [
 export function withInherited<T extends object>(options: T, names: string[]): T {
   const present = names.filter((name) => Reflect.get(options, name) !== undefined);
   return { ...options, ...Object.fromEntries(present.map((it) => [it, Reflect.get(options, it)])) };
+}
+
+/** The options with only own properties, also in those that name things. */
+export function plainOptions(given: ProgramOptions & { onOutput?: unknown }): ProgramOptions {
+  const options = withInherited(given, OPTION_NAMES);
+  delete options.onOutput;
+  const same = <T>(it: T) => it;
+  const env = byName("env", options.env, same);
+  const files = byName("files", options.files, same);
+  return { ...options, env, files, dirs: byName("dirs", options.dirs, same) };
 }
 
 /** The outcome of a program. A trap or an exit status other than 0 is cached like a success. */
@@ -78,7 +93,9 @@ export async function run(
   module: string | Uint8Array,
   given: ProgramOptions & { onOutput?: OnOutput } = {},
 ): Promise<Output> {
-  const { onOutput, check, ...options } = withInherited(given, [...OPTION_NAMES, "onOutput"]);
+  noteOwnPromise();
+  const { onOutput } = given;
+  const { check, ...options } = plainOptions(given);
   const seen: Record<Channel, Buffer[]> = { stdout: [], stderr: [] };
   let end: unknown;
   try {
@@ -125,7 +142,7 @@ export function map(
   inputs: Iterable<Input>,
   given: ProgramOptions = {},
 ): AsyncGenerator<Output | EvalmeshError, void> {
-  const { check, ...options } = withInherited(given, OPTION_NAMES);
+  const { check, ...options } = plainOptions(given);
   return outcomes(requestOf(module, options, inputs), check);
 }
 
@@ -146,18 +163,45 @@ export async function* events(path: string, request: object): AsyncGenerator<Eve
   // The worker of a blocking call has no tool, and gets these two among the options.
   const { claim = tool?.claimForRequest(), ...fields } = request as { claim?: string };
   const target = claim ? `${path}?claim=${claim}` : path;
-  const response = await start(target, { accept: tool?.accept, ...fields }).catch(asLost);
+  let endWait = beginWait(tool);
+  let response: Response | undefined;
+  let event: Event | undefined;
   try {
-    for (let event: Event | undefined; event?.name !== "end"; ) {
+    response = await start(target, { accept: tool?.accept, ...fields }).catch(asLost);
+    while (event?.name !== "end") {
       event = await response.event().catch(asLost);
       if (event.name === "error") throw errorWithOutput(event.data);
+      // The reader of a map does not wait while it uses a result.
+      if (event.name === "result") endWait(event);
       if (event.name === "warning") warnOnce((event.data as { message: string }).message);
       else yield event;
+      if (event.name === "result") endWait = beginWait(tool);
     }
     await response.drain();
   } finally {
-    response.close();
+    endWait(event);
+    response?.close();
   }
+}
+
+/**
+ * A program counts as a nested call of its tool, which may give up on it, or get it from a queue.
+ * The result ends the wait with its last event, and may be called again.
+ */
+export function beginWait(tool: Run | undefined): (last?: Event) => void {
+  const wait = { began: performance.now(), isOver: false };
+  tool?.timing.beginCall(wait);
+  tool?.strays.noteOwnCall(CALL_NAME);
+  return (last) => {
+    if (wait.isOver) return;
+    wait.isOver = true;
+    // The end of a map has no origin, and waits for nothing.
+    const { origin = "memory" } = (last?.data ?? {}) as { origin?: string };
+    tool?.timing.endWait(wait);
+    tool?.timing.noteCall(origin, performance.now() - wait.began);
+    // A job may make any value of the output, also one that looks like a semaphore's token.
+    noteOutcome(CALL_NAME, tool, true);
+  };
 }
 
 async function start(path: string, request: object): Promise<Response> {
@@ -204,8 +248,7 @@ function requestOf(
   const files = [common, ...(listed ?? [])].flatMap(pathsOf);
   if (typeof located === "string") files.push(located);
   const found = inodes(files, Object.values(dirs ?? {}));
-  const env = byName("env", options.env, (value) => value);
-  return { ...common, module: located, dirs, env, inodes: found, inputs: listed };
+  return { ...common, module: located, dirs, inodes: found, inputs: listed };
 }
 
 /** Tells a running tool of the paths of a program. */

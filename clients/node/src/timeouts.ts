@@ -35,7 +35,7 @@ export class Timing {
   /** What it waits for, oldest first, each with the number of timers' turns before that began. */
   readonly #waits = new Map<object, number>();
   #endedWaits = 0;
-  /** Those waits that are for tools. */
+  /** Those waits that are for tools and programs. */
   readonly #calls = new Set<object>();
 
   beginWait(awaited: object): void {
@@ -88,6 +88,10 @@ export class Timing {
   wasCalling(): boolean {
     const [oldest] = this.#calls;
     return oldest !== undefined && (this.#waits.get(oldest) ?? turns) < turns;
+  }
+
+  get isCalling(): boolean {
+    return this.#calls.size > 0;
   }
 
   get mayHaveTimedOut(): boolean {

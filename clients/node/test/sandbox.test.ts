@@ -3,8 +3,10 @@ import { randomBytes } from "node:crypto";
 import { copyFileSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 
 import { LimitExceeded, NodeLost, Trap, map, mapSync, run, runSync, tool } from "evalmesh";
+import PQueue from "p-queue";
 
 import { ROOT, collect, mortalNode, warnings } from "./support.js";
 
@@ -39,6 +41,9 @@ test("options may be inherited, or getters of a class", async () => {
     deepEqual((await run(rot13, options)).stdout, Buffer.from("n"));
     deepEqual(runSync(rot13, options).stdout, Buffer.from("n"));
   }
+  const files = Object.create({ a: "text" }) as Record<string, string>;
+  const crc = join(ROOT, "examples/guests/crc32c.wasm");
+  equal(runSync(crc, { args: ["a"], files }).status, 0);
 });
 
 test("a limit and a trap are errors with the output so far", async () => {
@@ -81,6 +86,34 @@ test("a tool runs again when its module changes", async () => {
     equal(await output(), print(module));
   }
   equal(runs, 2);
+});
+
+test("a tool that gives up on a program is not cached", async () => {
+  let runs = 0;
+  const attempt = () => {
+    runs += 1;
+    const spinning = run(ENDINGS, { entry: "spin", timeout: 0.5 }).catch(() => "limit");
+    return Promise.race([spinning, setTimeout(100, "timed out")]);
+  };
+  const impatient = tool("impatient", attempt, { pure: true, version: 1 });
+  await impatient();
+  await impatient();
+  equal(runs, 2);
+});
+
+test("a tool whose program runs in a queue is not stale", async () => {
+  const queue = new PQueue({ concurrency: 1 });
+  const print = async () => (await run("q.wasm", { stdin: "text" })).stdout.join();
+  const queued = tool("queued", (_, n: number) => queue.add(async () => `${await print()}${n}`), {
+    pure: true,
+    version: 1,
+  });
+  for (const name of ["rot13", "crc32c"]) {
+    copyFileSync(join(ROOT, `examples/guests/${name}.wasm`), "q.wasm");
+    const text = await print();
+    deepEqual(await Promise.all([queued(1), queued(2)]), [`${text}1`, `${text}2`]);
+  }
+  ok(String(await warnings()).includes("in another promise chain"));
 });
 
 test("a blocking call warns in the caller's thread", async () => {

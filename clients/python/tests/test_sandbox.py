@@ -1,6 +1,7 @@
 """Wasm programs with files, limits and a choice of machine."""
 
 import asyncio
+import contextlib
 import json
 import os
 import pickle
@@ -136,6 +137,38 @@ def test_a_tool_that_catches_a_limit_is_not_cached(node):
 
     assert [attempt(ENDINGS.read_bytes()) for _ in "ab"] == ["memory", "memory"]
     assert len(ran) == 2
+
+
+@pytest.mark.filterwarnings("ignore:the result of `attempt` is not cached")
+@pytest.mark.parametrize("way", ["run", "map", "thread"])
+def test_a_tool_that_gives_up_on_a_program_is_not_cached(node, way):
+    @evalmesh.tool(pure=True, version=1)
+    async def attempt(module, way):
+        ran.append(1)
+        if way == "run":
+            work = evalmesh.arun(module, entry="spin")
+        elif way == "map":
+            work = anext(evalmesh.amap(module, [Input()], entry="spin"))
+        else:
+            spin = evalmesh.map(module, [Input()], entry="spin", timeout=0.5)
+            work = asyncio.to_thread(list, spin)
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(work, 0.2)
+        return "timed out"
+
+    for _ in "ab":
+        asyncio.run(attempt(ENDINGS.read_bytes(), way))
+    assert len(ran) == 2
+
+
+def test_a_tool_whose_timeout_does_not_expire_is_cached(node):
+    @evalmesh.tool(pure=True, version=1)
+    async def attempt(module):
+        ran.append(1)
+        return (await asyncio.wait_for(evalmesh.arun(module, entry="exit"), 600)).stdout
+
+    assert [asyncio.run(attempt(ENDINGS.read_bytes())) for _ in "ab"] == [BEFORE] * 2
+    assert len(ran) == 1
 
 
 def test_a_map_takes_its_arguments_when_it_is_called(node):

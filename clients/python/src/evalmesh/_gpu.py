@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 from ._errors import Error
 from ._http import Connection, finish
 from ._paths import note_uncached, note_untracked
-from ._programs import next_event, start
+from ._programs import AT_ONCE, next_event, start, waiting
 from ._values import untag
 
 if TYPE_CHECKING:
@@ -131,6 +131,12 @@ class _Map:
 
     async def next(self) -> Arrays | Error | None:
         """`None` after the last one."""
+        with waiting() as wait:
+            result = await self._next()
+            wait.origin = result.origin if isinstance(result, Arrays) else AT_ONCE
+        return result
+
+    async def _next(self) -> Arrays | Error | None:
         for inputs in self.inputs:
             try:
                 request = self.request | {"inputs": _encode_all(inputs)}
@@ -154,7 +160,10 @@ class _Map:
 
 
 async def _run(request: dict[str, Any], blocking: bool) -> Arrays:
-    return await _receive(await start("/v1/gpu", request, blocking))
+    with waiting() as wait:
+        arrays = await _receive(await start("/v1/gpu", request, blocking))
+        wait.origin = arrays.origin
+    return arrays
 
 
 async def _receive(response: Connection) -> Arrays:

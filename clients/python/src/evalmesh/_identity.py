@@ -240,8 +240,8 @@ class Identity:
             helper_name = inspect.unwrap(cache).__name__
             if self._is_outdated(cache, present):
                 outdated.append(helper_name)
-            if helper.has_inputs:
-                # Only the call that fills the cache gets the inputs of that tool.
+            if helper.has_inputs or helper.runs_programs:
+                # Only the call that fills the cache gets the inputs of that tool or program.
                 unfollowed.append(f"the cache of {helper_name}")
         if walk.runs_programs and walk.mentioned & _kinds.PROCESSES:
             unfollowed.append("the files of the programs that its processes run")

@@ -4,10 +4,12 @@ import contextlib
 import dataclasses
 import math
 import os
+import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 from . import _node, _runs
+from ._concurrency import watch_futures
 from ._errors import Error, NodeLost, ProgramError, Trap, Unavailable, from_json, warn_once
 from ._http import Connection, finish
 from ._paths import absolute, inodes, note_module, note_untracked
@@ -18,6 +20,9 @@ Files = Mapping[str, str | bytes | os.PathLike[str]]
 """By their names in the program. A `str` is the content, and a `Path` names a file here."""
 Directories = Mapping[str, str | os.PathLike[str]]
 OnOutput = Callable[[Literal["stdout", "stderr"], bytes], object]
+
+# The origin of a step that waits for no answer.
+AT_ONCE = "memory"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -126,7 +131,7 @@ def map(
 
 
 def _map(request: dict[str, Any], check: bool) -> Iterator[Output | Error]:
-    with contextlib.closing(finish(_start("/v1/map", request, blocking=True))) as response:
+    with contextlib.closing(finish(_start_map(request, blocking=True))) as response:
         while result := finish(_next_result(response, check)):
             yield result
 
@@ -155,9 +160,37 @@ def amap(
 
 
 async def _amap(request: dict[str, Any], check: bool) -> AsyncIterator[Output | Error]:
-    with contextlib.closing(await _start("/v1/map", request, blocking=False)) as response:
+    with contextlib.closing(await _start_map(request, blocking=False)) as response:
         while result := await _next_result(response, check):
             yield result
+
+
+class Wait:
+    """A wait for a program."""
+
+    origin: str | None = None
+    """That of the answer, once it is there."""
+
+
+@contextlib.contextmanager
+def waiting() -> Iterator[Wait]:
+    """Counts as a nested call of the running tool, which may give up on it after a timeout."""
+    wait, began = Wait(), time.monotonic()
+    if not (run := _runs.parent()):
+        yield wait
+        return
+    watch_futures()
+    run.pending.calls.add(wait)
+    run.pending.set_awaited(wait, True)
+    try:
+        yield wait
+    except BaseException as error:
+        # It was cancelled or interrupted. An `Error` has been noted already.
+        if not isinstance(error, Error) and run.is_memoised and not run.is_closed:
+            run.note_volatile()
+        raise
+    finally:
+        run.pending.end_call(wait, wait.origin, time.monotonic() - began)
 
 
 async def start(path: str, request: dict[str, Any], blocking: bool) -> Connection:
@@ -194,6 +227,13 @@ async def _start(route: str, request: dict[str, Any], blocking: bool) -> Connect
     return await start(route, request, blocking)
 
 
+async def _start_map(request: dict[str, Any], blocking: bool) -> Connection:
+    with waiting() as wait:
+        response = await _start("/v1/map", request, blocking)
+        wait.origin = AT_ONCE
+    return response
+
+
 def _paths_of(given: dict[str, Any]) -> set[str]:
     return {it["path"] for it in given.get("files", {}).values() if isinstance(it, dict)}
 
@@ -218,7 +258,10 @@ async def _run(
     request: dict[str, Any], check: bool, on_output: OnOutput | None, blocking: bool
 ) -> Output:
     seen = {"stdout": bytearray(), "stderr": bytearray()}
-    with contextlib.closing(await _start("/v1/programs", request, blocking)) as response:
+    with (
+        waiting() as wait,
+        contextlib.closing(await _start("/v1/programs", request, blocking)) as response,
+    ):
         name = ""
         while name != "end":
             try:
@@ -241,6 +284,7 @@ async def _run(
                 seen[data["channel"]] += chunk
                 if on_output:
                     on_output(data["channel"], chunk)
+        wait.origin = data["origin"]
     outcome = _outcome(data, check)
     if isinstance(outcome, Trap):
         raise outcome
@@ -249,12 +293,14 @@ async def _run(
 
 async def _next_result(response: Connection, check: bool) -> Output | Error | None:
     """`None` after the last one."""
-    while True:
-        name, data = await next_event(response)
-        if name == "end":
-            return None
-        if name == "result":
-            return _error(data["error"]) if "error" in data else _outcome(data, check)
+    with waiting() as wait:
+        name = ""
+        while name not in ("end", "result"):
+            name, data = await next_event(response)
+        wait.origin = AT_ONCE if name == "end" else data.get("origin")
+    if name == "end":
+        return None
+    return _error(data["error"]) if "error" in data else _outcome(data, check)
 
 
 def _outcome(data: dict[str, Any], check: bool) -> Output | Trap:
@@ -295,7 +341,7 @@ def _request(
     return _given(
         module=module if isinstance(module, bytes) else absolute(module),
         args=_list(args),
-        env=dict(env or {}),
+        env={name: _text(value) for name, value in dict(env or {}).items()},
         files=_by_name("files", files, _content),
         dirs=_by_name("dirs", dirs, absolute),
     )
@@ -341,6 +387,10 @@ def _by_name(
     if not isinstance(values, Mapping):
         raise TypeError(f"`{option}` must be a dictionary whose keys are the names in the program")
     return {os.fspath(name): convert(value) for name, value in values.items()}
+
+
+def _text(value: str | os.PathLike[str]) -> str:
+    return os.fspath(value) if isinstance(value, os.PathLike) else value
 
 
 def _content(file: str | bytes | os.PathLike[str]) -> Any:
