@@ -376,6 +376,12 @@ def test_a_function_that_gets_the_whole_id_needs_a_grid_of_numbers():
         evalmesh.gpu(text, {"x": x}, {"y": "x"}, grid="y")
 
 
+def test_an_axis_that_the_shader_does_not_read_needs_groups():
+    text = shader(body="y[id.x] = x[id.x];", size="2, 2")
+    with pytest.raises(evalmesh.Error, match="does not read its ids along all"):
+        evalmesh.gpu(text, {"x": np.ones((4, 4), "f4")}, {"y": "x"}, grid="y")
+
+
 def test_equal_strides_of_unrelated_factors_need_a_grid():
     text = shader(body="y[id.z * 6 + id.y * u32(x[0]) * 3 + id.x] = 1;")
     for grid in (None, "y"):

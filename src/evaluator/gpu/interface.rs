@@ -106,6 +106,8 @@ pub(super) struct EntryPoint {
     pub(super) workgroup_size: [u32; 3],
     /// How many of x, y and z its workgroups span, or it reads of its ids.
     pub(super) dimensions: usize,
+    /// How many it reads of its ids. Further workgroups would repeat the work of others.
+    pub(super) read_dimensions: usize,
     /// Whether it uses an id as a whole vector, and so may have more dimensions.
     pub(super) uses_whole_id: bool,
     /// Whether it takes the id of its workgroup, or a global one.

@@ -57,7 +57,8 @@ impl Grid {
 fn of_outputs(entry: &EntryPoint, bound: &[Bound<'_>]) -> Result<Vec<usize>, Refusal> {
     let is_atomic = |it: &Bound<'_>| it.variable.fields.iter().any(|field| field.is_atomic);
     let Some(first) = bound.iter().find(|it| it.is_returned) else {
-        let why = "it has no output: make a variable `var<storage, read_write>`";
+        let why =
+            "it has no output: it needs a `var<storage, read_write>` that is not bound as `in`";
         return Err(Refusal::Shader(why.to_owned()));
     };
     let name = &first.variable.name;
@@ -86,6 +87,11 @@ fn of_named(
     bound: &[Bound<'_>],
 ) -> Result<Vec<usize>, Refusal> {
     let grid = covering(entry, array)?;
+    let mut unread = grid.iter().zip(entry.workgroup_size).skip(entry.read_dimensions);
+    if !entry.uses_whole_id && unread.any(|(len, size)| *len > size as usize) {
+        let why = "the shader does not read its ids along all of these axes; give `groups`";
+        return Err(array.variable.refuse(&array.variable.name, why));
+    }
     if grid.iter().all(|len| *len == grid[0]) {
         return Ok(grid);
     }

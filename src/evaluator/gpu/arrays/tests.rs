@@ -120,7 +120,7 @@ fn the_grid_follows_from_the_output_unless_that_is_in_doubt() {
         ("8", ID, "b[id.x] = 1; b[a[id.x]] = 2;", &[8], "just one element"),
         ("8", ID, "b[id.x] = 1; put(); } fn put() { b[0] = 1;", &[8], "just one element"),
         ("8, 8", group, "b[id.y * 8 + id.x] = 1;", &[8, 8], "just one element"),
-        ("8", ID, "whole(id); atomicAdd(&b[id.x], 1u);", &[8], "just one element"),
+        ("8", ID, "whole(id); atomicAdd(&b[id.x], 1u);", &[8], "uses the whole id"),
         ("8", ID, "atomicAdd(&b[a[id.x]], 1u);", &[8], "just one element"),
     ];
     for (size, parameter, body, shape, expected) in cases {

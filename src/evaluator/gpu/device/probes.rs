@@ -31,6 +31,15 @@ const FLOAT_PROBE_SHADER: &str = "@group(0) @binding(0) var<storage, read> a: ar
         b[at + 14u] = atan2(x, y); b[at + 15u] = length(vec3f(x, y, sum));
     }";
 
+/// Roundings to zero, which IEEE 754 gives the sign of their operand. lavapipe does not without
+/// SSE4.1.
+const ZERO_PROBE_SHADER: &str = "@group(0) @binding(0) var<storage, read> a: array<u32>;
+    @group(0) @binding(1) var<storage, read_write> b: array<f32>;
+    @compute @workgroup_size(1) fn main() {
+        let x = bitcast<f32>(a[0]);
+        b[0] = round(x); b[1] = ceil(x); b[2] = trunc(x);
+    }";
+
 /// Measures memory bandwidth: each of a workgroup's 256 invocations writes 16 words.
 const WRITE_SHADER: &str = "@group(0) @binding(0) var<storage, read> a: array<u32>;
     @group(0) @binding(1) var<storage, read_write> b: array<u32>;
@@ -65,7 +74,13 @@ pub(super) fn float_fingerprint(device: &mut Device) -> Result<Vec<u8>, TestFail
     if first != second {
         return Err(failure("two runs gave different bits".to_owned()));
     }
-    Ok(first.into_iter().flat_map(u32::to_le_bytes).collect())
+    let mut zeros = run_shader(device, ZERO_PROBE_SHADER, &[(-0.3_f32).to_bits()], 3, workgroups)
+        .map_err(failure)?;
+    // Only a deviation counts, so that other devices keep the names of their classes.
+    if zeros.iter().all(|bits| *bits == (-0.0_f32).to_bits()) {
+        zeros.clear();
+    }
+    Ok(first.into_iter().chain(zeros).flat_map(u32::to_le_bytes).collect())
 }
 
 /// Measures the device for a few milliseconds.

@@ -108,7 +108,8 @@ fn entry_point(
     info: &ModuleInfo,
 ) -> Result<EntryPoint, Refusal> {
     let function = &entry.function;
-    let mut dimensions = entry.workgroup_size.iter().rposition(|len| *len > 1).unwrap_or(0) + 1;
+    let spanned = entry.workgroup_size.iter().rposition(|len| *len > 1).unwrap_or(0) + 1;
+    let mut dimensions = 0;
     // The ids of the invocation and its workgroup, and the structures in which they arrive.
     let mut ids = BTreeSet::new();
     let mut structures = BTreeSet::new();
@@ -152,7 +153,8 @@ fn entry_point(
     Ok(EntryPoint {
         name: entry.name.clone(),
         workgroup_size: entry.workgroup_size,
-        dimensions,
+        dimensions: dimensions.max(spanned),
+        read_dimensions: dimensions,
         takes_ids: !ids.is_empty() || !structures.is_disjoint(&whole),
         own_index: own_index(module, info, entry),
         uses_whole_id: ids.union(&structures).any(|id| whole.contains(id)),
