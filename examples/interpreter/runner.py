@@ -23,7 +23,6 @@ import os
 import random
 import runpy
 import sys
-import textwrap
 import time
 import traceback
 import types
@@ -36,6 +35,9 @@ from typing import Any
 
 from wit_world.imports import environment, exit  # type: ignore[import-not-found]
 
+# The code may change the real ones. Functions look their names up here.
+__builtins__ = dict(vars(builtins))
+
 USAGE = "usage: python.wasm [-c CODE | -m MODULE | FILE | -] [ARGUMENT]..."
 # These need a screen, a network or other processes.
 LEFT_OUT = {"ensurepip", "idlelib", "site-packages", "test", "tkinter", "turtledemo", "venv"}
@@ -44,7 +46,7 @@ PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "sta
 BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 C_CHDIR, C_OPEN, C_SEEK, C_WRITE = os.chdir, io.open, os.lseek, os.write
 C_CONNECT, C_FSTAT, C_OPEN_DESCRIPTOR = _sqlite3.connect, os.fstat, os.open
-C_GETCWD, C_WRITE_AT = os.getcwd, os.pwrite
+C_GETCWD, C_URANDOM, C_WRITE_AT = os.getcwd, os.urandom, os.pwrite
 # The descriptors that were opened for appending, each with the inode of its file.
 APPENDING: dict[int, int] = {}
 # Keeps these objects alive, since freeing one would call its finalizer again.
@@ -55,7 +57,7 @@ LIBRARY_ENTRY = "/.evalmesh-mounts/lib"
 SQLITE_SETTINGS = {"cache_spill": "off", "locking_mode": "normal", "temp_store": "memory"}
 
 
-class Library(importlib.abc.Loader):
+class Library(importlib.abc.InspectLoader):
     """Imports the standard library from compiled code in memory."""
 
     def __init__(self, root: Path) -> None:
@@ -95,8 +97,8 @@ class Library(importlib.abc.Loader):
         _, code = self.modules[name]
         return marshal.loads(zlib.decompress(code))
 
-    def exec_module(self, module: types.ModuleType) -> None:
-        exec(self.get_code(module.__name__), vars(module))  # noqa: S102
+    def get_source(self, name: str) -> None:
+        return None
 
 
 class FileIO(io.FileIO):
@@ -128,7 +130,7 @@ def open_descriptor(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | N
 
 
 def is_appending(fd: int) -> bool:
-    # `io.FileIO` may have got the number of a closed descriptor.
+    # Code in C may have got the number of a closed descriptor.
     return fd in APPENDING and APPENDING[fd] == C_FSTAT(fd).st_ino
 
 
@@ -141,7 +143,7 @@ def seek(fd: int, offset: int, whence: int) -> int:
 
 def write_all(fd: int, data: Any) -> int:
     """An `os.write` that is never short, as on a blocking descriptor of Linux."""
-    if is_appending(fd):
+    if is_appending(fd) and memoryview(data).nbytes:
         seek(fd, 0, os.SEEK_END)
     # The C library has a position for reading and one for writing. Moving makes them agree.
     with contextlib.suppress(OSError):
@@ -190,6 +192,9 @@ class Connection(_sqlite3.Connection):
             # A subclass may have its own `execute`.
             _sqlite3.Cursor(self).execute(statement)
         Connection.set_authorizer(self, None)
+        # SQLite finds no seed, and would repeat its keys in each run.
+        Connection.create_function(self, "random", 0, random_number)
+        Connection.create_function(self, "randomblob", 1, random_blob)
 
     def set_authorizer(self, authorizer_callback: Any) -> None:
         def authorize(action: int, name: str | None, value: str | None, *rest: object) -> Any:
@@ -202,6 +207,14 @@ class Connection(_sqlite3.Connection):
             return verdict
 
         super().set_authorizer(authorize)
+
+
+def random_number() -> int:
+    return int.from_bytes(C_URANDOM(8), signed=True)
+
+
+def random_blob(size: Any) -> bytes:
+    return C_URANDOM(max(int(float(size or 0)), 1))
 
 
 def connect(*arguments: Any, **named: Any) -> Any:
@@ -259,14 +272,24 @@ class Run:
             status = 120
             report(error)
         finally:
-            flush_all()
+            try:
+                flush_all()
+            except BaseException:  # noqa: BLE001
+                status = 120
             exit_now(status)
 
 
 def exit_status(arguments: list[str]) -> int:
     try:
         try:
-            execute(arguments)
+            try:
+                execute(arguments)
+            finally:
+                # These would see the runner, and might stop it. No Python function may come first.
+                sys.settrace(None)
+                sys.setprofile(None)
+                for tool in filter(sys.monitoring.get_tool, range(6)):
+                    sys.monitoring.set_events(tool, 0)
         except SystemExit:
             raise
         except BaseException as error:  # noqa: BLE001
@@ -311,9 +334,7 @@ def execute(arguments: list[str]) -> None:
     match arguments:
         case ["-c", source, *rest]:
             name, sys.argv = "<string>", ["-c", *rest]
-            # Even without a margin, `dedent` would empty the blank lines of a string.
-            if all(line[0] in " \t" for line in source.split("\n") if line):
-                source = textwrap.dedent(source)
+            source = dedent(source)
         case ["-m", module, *rest]:
             sys.argv, sys.path[0] = ["-m", *rest], os.getcwd()
             prepare_imports()
@@ -337,6 +358,16 @@ def execute(arguments: list[str]) -> None:
     exec(code, vars(main))  # noqa: S102
 
 
+def dedent(source: str) -> str:
+    """As CPython does for `-c`. `textwrap` takes more characters for blank."""
+    lines = source.split("\n")
+    margins = [it[:len(it) - len(it.lstrip(" \t"))] for it in lines if it.strip(" \t")]
+    margin = len(os.path.commonprefix(margins))
+    if not margin:
+        return source
+    return "\n".join(it[margin:] if it.strip(" \t") else "" for it in lines)
+
+
 def prepare_imports() -> None:
     """Does what CPython's start would have done with this `sys.path`."""
     names: set[str] = set()
@@ -349,11 +380,12 @@ def prepare_imports() -> None:
         except OSError:
             pass
     forget_shadowed_modules(names)
-    # The first entry, that of the script, is added after this import.
-    if PathFinder.find_spec("sitecustomize", sys.path[1:-1]):
-        first = sys.path.pop(0)
-        importlib.import_module("site").execsitecustomize()
-        sys.path.insert(0, first)
+    # The first entry, that of the script, is added after these imports.
+    first = sys.path.pop(0)
+    for name in ("sitecustomize", "usercustomize"):
+        if PathFinder.find_spec(name, sys.path[:-1]):
+            getattr(importlib.import_module("site"), f"exec{name}")()
+    sys.path.insert(0, first)
 
 
 def forget_shadowed_modules(names: set[str]) -> None:
@@ -373,10 +405,14 @@ def finalize() -> None:
 
     Nothing is freed: finalizers see all variables, and deep structures need no stack.
     """
+    if getattr(sys.modules.get("threading"), "_threading_atexits", None):
+        vars(sys.modules["threading"])["_shutdown"]()
     atexit._run_exitfuncs()
     warnings.simplefilter("ignore", ResourceWarning)
     flush(standard_streams())
-    # The collector lists only the objects of this run, since those of the build are frozen.
+    # As in CPython, a collection puts objects after those that refer to them. The collector lists
+    # only the objects of this run, since those of the build are frozen.
+    gc.collect()
     objects = gc.get_objects()
     classes = {id(it): it for it in map(type, objects)}
     # Plain files are only flushed, so that any finalizer can write to them.
@@ -384,12 +420,12 @@ def finalize() -> None:
               if has_finalizer(it) and it is not FileIO and module_of(it) != "_io"}
     pending = [it for it in objects if id(type(it)) in mortal and not gc.is_finalized(it)]
     FINALIZED.extend(pending)
-    buffers = [it for it in reversed(objects) if issubclass(type(it), BUFFERS)]
+    buffers = [it for it in objects if issubclass(type(it), BUFFERS)]
     for _, group in itertools.groupby(sorted(pending, key=exit_order), exit_order):
-        flush(buffers)
+        flush(buffers * 2)
         for it in group:
             try:
-                type(it).__del__(it)
+                object.__getattribute__(it, "__del__")()
             except BaseException as error:  # noqa: BLE001
                 sys.__excepthook__(type(error), error, error.__traceback__)
 
@@ -408,7 +444,8 @@ def module_of(cls: type) -> str:
 
 def flush_all() -> None:
     opened = [it for it in gc.get_objects() if issubclass(type(it), BUFFERS)]
-    flush([*standard_streams(), *reversed(opened)])
+    # Twice, since a stream may come after the one that it writes to.
+    flush([*standard_streams(), *opened, *opened])
 
 
 def standard_streams() -> list[Any]:
@@ -434,8 +471,10 @@ def flush(files: list[Any]) -> None:
 
 def exit_now(status: int) -> None:
     """The C library's `_exit` knows only 0 and 1."""
-    close_databases()
-    exit.exit_with_code(status % 256)
+    try:
+        close_databases()
+    finally:
+        exit.exit_with_code(status % 256)
 
 
 class Builtin:
@@ -473,6 +512,8 @@ del sys.modules["_pyio"]
 python_io.update({it.__name__: it for it in (*BUFFERS, io.BufferedReader, FileIO)})
 replace(io, "open", open_file)
 vars(builtins)["open"] = io.open
+FileIO.__module__ = "io"
+vars(io)["FileIO"] = FileIO
 replace(os, "lseek", seek)
 replace(os, "open", open_descriptor)
 os.supports_dir_fd.add(os.open)

@@ -40,7 +40,8 @@ impl FileCache {
         if let Some(bytes) = stamp.and_then(|stamp| self.files().by_stamp.get(&stamp).cloned()) {
             return Ok(bytes);
         }
-        let settled = stamp.filter(|stamp| stamp.is_settled() && !may_change_unnoticed(path));
+        let settled =
+            stamp.filter(|stamp| stamp.is_settled() && !may_change_unnoticed(path, metadata));
         let bytes = hashed_once(read_found(path, metadata)?);
         // The files of `/proc` change without their stamps, and their lengths give them away.
         if let Some(stamp) = settled
@@ -59,20 +60,37 @@ impl FileCache {
 
 /// Writes through a memory map need not change the file's times.
 #[cfg(unix)]
-fn may_change_unnoticed(path: &Path) -> bool {
+fn may_change_unnoticed(path: &Path, metadata: &Metadata) -> bool {
     use crate::observe::{Opened, is_open};
 
-    // There even a map that is made later leaves the times alone.
     #[cfg(target_os = "linux")]
-    if rustix::fs::statfs(path).map_or(true, |it| i128::from(it.f_type) == libc::TMPFS_MAGIC.into())
     {
-        return true;
+        use std::os::unix::fs::MetadataExt;
+
+        let Ok(kind) = rustix::fs::statfs(path).map(|it| i128::from(it.f_type)) else {
+            return true;
+        };
+        // There even a map that is made later leaves the times alone.
+        if kind == libc::TMPFS_MAGIC.into() {
+            return true;
+        }
+        // `is_open` misses the maps of these files. Once their pages are written to the disk, the
+        // next write through a map changes the times.
+        let is_foreign = metadata.uid() != rustix::process::geteuid().as_raw();
+        if (is_foreign || kind == libc::OVERLAYFS_SUPER_MAGIC.into())
+            && let Err(error) = fs::File::open(path).and_then(|file| file.sync_data())
+        {
+            // A read-only file system, such as squashfs, has no such operation.
+            return error.kind() != io::ErrorKind::InvalidInput;
+        }
     }
+    #[cfg(not(target_os = "linux"))]
+    let _ = metadata;
     path.canonicalize().map_or(true, |path| is_open(&path, Opened::ForWriting))
 }
 
 #[cfg(not(unix))]
-fn may_change_unnoticed(_: &Path) -> bool {
+fn may_change_unnoticed(_: &Path, _: &Metadata) -> bool {
     true
 }
 

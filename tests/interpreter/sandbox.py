@@ -123,6 +123,14 @@ class Interpreter(unittest.TestCase):
                     " print(len(traceback.extract_tb(it.__traceback__)))")],
             ["-c", "import json, pkgutil as p; print(list(p.iter_modules(json.__path__))[-1][1:])"],
             ["-c", "import atexit, sys; atexit.register(lambda: print(sys.last_value)); [][0]"],
+            ["-c", "a = open('o', 'w'); a.write('first'); b = open('o', 'a'); b.write('second')"],
+            ["-c", ("class A:\n def __init__(s, *it): s.it = it\n def __del__(s): print(len(s.it))\n"
+                    "a = A(A())")],
+            ["-c", ("import sys; f = open('o', 'w'); f.write('x')\n"
+                    "sys.settrace(lambda it, *_: 1 / 0 if it.f_code.co_name == 'finalize' else None)")],
+            ["-c", "f = open('o', 'w'); f.write('x'); del __builtins__.vars, __builtins__.type"],
+            ["-c", ("import io, os; io.FileIO('o', 'w').write(b'12')\n"
+                    "io.FileIO(os.open('o', os.O_WRONLY | os.O_APPEND), 'w').write(b'3')")],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
             with self.subTest(args):
@@ -271,8 +279,10 @@ class Interpreter(unittest.TestCase):
         self.succeed("import warnings; warnings.warn('x')", env={"PYTHONWARNINGS": "ignore"})
 
     def test_random_numbers_differ_between_requests(self):
-        code = "import random; print(random.random())"
-        self.assertNotEqual(self.succeed(code).stdout, self.succeed(code + " ").stdout)
+        query = "import sqlite3; print(*sqlite3.connect('').execute('select {}'))".format
+        for code in ["import random; print(random.random())", query("random()"),
+                     query("randomblob(8)")]:
+            self.assertNotEqual(self.succeed(code).stdout, self.succeed(code + " ").stdout)
 
     def test_bytecode_of_an_earlier_run_is_not_used_after_an_edit(self):
         files = {}
@@ -294,6 +304,29 @@ class Interpreter(unittest.TestCase):
             print(__import__(name).X, end="")
             del sys.modules[name]"""
         self.assertEqual(self.succeed(WITH_BYTECODE + code).stdout, b"012")
+
+    def test_descriptors_behave_as_on_linux(self):
+        code = """if 1:
+            import os
+            f = open('gone', 'w'); os.remove('gone'); print(os.fstat(f.fileno()).st_nlink)
+            os.mkdir('d'); os.mkdir('new'); open('new/k', 'w').write('kept')
+            old = os.open('d', os.O_RDONLY); os.rename('new', 'd')
+            try: os.unlink('k', dir_fd=old)
+            except FileNotFoundError: print(os.fstat(old).st_nlink)
+            try:
+                while True: last = os.open('d/k', os.O_RDONLY)
+            except OSError: pass
+            try: open('d/k', 'w')
+            except OSError: print('full')"""
+        result = self.succeed(code)
+        self.assertEqual((result.stdout, result.files), (b"0\n0\nfull\n", {"d/k": b"kept"}))
+
+    def test_the_outputs_from_a_private_file_are_private(self):
+        Path("key").write_text("secret")
+        os.chmod("key", 0o600)
+        code = "import os; os.rename('key', 'key.bak'); open('key', 'w').write('new secret')"
+        mesh.run("run", "--file", "key", "--output-dir", "keys", INTERPRETER, "-c", code, data="a")
+        self.assertEqual([it.stat().st_mode & 0o777 for it in Path("keys").iterdir()], [0o600] * 2)
 
     def test_a_component_sets_times_but_changes_nothing_that_is_read_only(self):
         os.mkdir("lib")

@@ -277,7 +277,8 @@ impl Mounts {
                 }
             };
             self.check_not_read_only(dir, name)?;
-            let target = Target { dir, name, file, replaces, moved_from: None };
+            let as_private_as = self.made_from(file, own_files);
+            let target = Target { dir, name, file, replaces, moved_from: None, as_private_as };
             targets.push(Target { moved_from: self.origin(&target, &names, own_files), ..target });
         }
         let directories = self.new_directories(&names)?;
@@ -385,6 +386,17 @@ impl Mounts {
             shown(&target.path())
         );
         Some(given.path.clone())
+    }
+
+    /// The `--file` that has the name or the content of an output.
+    fn made_from(&self, output: &OutputFile, own_files: &[NamedFile]) -> Option<PathBuf> {
+        let content = output.data.bytes().filter(|it| !it.is_empty());
+        let mut files = self.files.iter().chain(own_files).filter(|it| it.path.is_file());
+        let found = files.rfind(|it| {
+            it.name == output.path.as_str()
+                || content.is_some_and(|bytes| write_back::has_content(&it.path, bytes))
+        });
+        found.map(|it| it.path.clone())
     }
 
     /// Whoever writes to standard input may expect the program to see what was written before.

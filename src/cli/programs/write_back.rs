@@ -24,6 +24,8 @@ pub(super) struct Target<'a> {
     pub(super) replaces: Replaces<'a>,
     /// The file that the program has renamed to this.
     pub(super) moved_from: Option<PathBuf>,
+    /// An input from which it is made. Others may read it only if they may read that.
+    pub(super) as_private_as: Option<PathBuf>,
 }
 
 /// A directory that is to be made at `dir/name`, even if it gets no files.
@@ -269,10 +271,15 @@ impl Target<'_> {
         if let Some(original) = self.moved_from.as_deref().or(old.is_some().then_some(path)) {
             copy_owner_and_attributes(original, file)?;
         }
-        let permissions = match self.inherited(old) {
+        let mut permissions = match self.inherited(old) {
             Some(old) => old,
             None => file.metadata()?.permissions(),
         };
+        if let Some(Ok(limit)) =
+            self.as_private_as.as_ref().map(|it| self.effective_permissions(it))
+        {
+            permissions = narrow(permissions, limit);
+        }
         file.set_permissions(self.permissions(permissions))?;
         file.write_all(self.bytes())?;
         Ok(Some(temporary.into_temp_path()))
@@ -281,14 +288,6 @@ impl Target<'_> {
     /// The mode of the renamed file, else of the replaced one. Others gain access to neither.
     fn inherited(&self, old: Option<fs::Permissions>) -> Option<fs::Permissions> {
         let moved = self.moved_from.iter().flat_map(|path| self.effective_permissions(path));
-        #[cfg(unix)]
-        let narrow = |own: fs::Permissions, replaced: fs::Permissions| {
-            use std::os::unix::fs::PermissionsExt;
-
-            fs::Permissions::from_mode(own.mode() & (replaced.mode() | !0o066))
-        };
-        #[cfg(not(unix))]
-        let narrow = |own, _| own;
         moved.chain(old).reduce(narrow)
     }
 
@@ -327,6 +326,20 @@ impl Target<'_> {
     }
 }
 
+/// Lets others read and write only what `limit` lets them.
+#[expect(clippy::needless_pass_by_value, reason = "for `reduce`")]
+fn narrow(own: fs::Permissions, limit: fs::Permissions) -> fs::Permissions {
+    #[cfg(unix)]
+    let own = {
+        use std::os::unix::fs::PermissionsExt;
+
+        fs::Permissions::from_mode(own.mode() & (limit.mode() | !0o066))
+    };
+    #[cfg(not(unix))]
+    let _ = limit;
+    own
+}
+
 /// Fails where a rename would, so that this is known before any file is replaced.
 #[cfg(target_os = "linux")]
 fn check_replaceable(path: &Path) -> io::Result<()> {
@@ -358,7 +371,12 @@ fn copy_owner_and_attributes(original: &Path, file: &File) -> io::Result<()> {
     let Ok(metadata) = original.metadata() else { return Ok(()) };
     // As in editors: only root can give a file away, and others can keep a group of theirs.
     let _ = fchown(file, None, Some(metadata.gid()));
-    let _ = fchown(file, Some(metadata.uid()), None);
+    if fchown(file, Some(metadata.uid()), None).is_err() {
+        // Only its owner can tell whether a file is open.
+        let what =
+            "was another user's; if a process has it open, what that writes from now on is lost";
+        note!("evalmesh: {} {what}", printable(&original.to_string_lossy()));
+    }
     if file.metadata()?.gid() != metadata.gid()
         && (metadata.mode() >> 3) & !metadata.mode() & 7 != 0
     {
@@ -491,6 +509,7 @@ mod tests {
             file,
             replaces,
             moved_from: None,
+            as_private_as: None,
         });
         write_all(&[], &targets.collect::<Vec<_>>()).map(drop)
     }
