@@ -36,7 +36,7 @@ from typing import Any
 from wit_world.imports import environment, exit  # type: ignore[import-not-found]
 
 # The code may change the real ones. Functions look their names up here.
-__builtins__ = dict(vars(builtins))
+globals()["__builtins__"] = dict(vars(builtins))
 
 USAGE = "usage: python.wasm [-c CODE | -m MODULE | FILE | -] [ARGUMENT]..."
 # These need a screen, a network or other processes.
@@ -47,6 +47,7 @@ BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 C_CHDIR, C_OPEN, C_SEEK, C_WRITE = os.chdir, io.open, os.lseek, os.write
 C_CONNECT, C_FSTAT, C_OPEN_DESCRIPTOR = _sqlite3.connect, os.fstat, os.open
 C_GETCWD, C_URANDOM, C_WRITE_AT = os.getcwd, os.urandom, os.pwrite
+MONITORING = vars(sys)["monitoring"]
 # The descriptors that were opened for appending, each with the inode of its file.
 APPENDING: dict[int, int] = {}
 # Keeps these objects alive, since freeing one would call its finalizer again.
@@ -288,8 +289,8 @@ def exit_status(arguments: list[str]) -> int:
                 # These would see the runner, and might stop it. No Python function may come first.
                 sys.settrace(None)
                 sys.setprofile(None)
-                for tool in filter(sys.monitoring.get_tool, range(6)):
-                    sys.monitoring.set_events(tool, 0)
+                for tool in filter(MONITORING.get_tool, range(6)):
+                    MONITORING.set_events(tool, 0)
         except SystemExit:
             raise
         except BaseException as error:  # noqa: BLE001

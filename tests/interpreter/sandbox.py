@@ -124,10 +124,10 @@ class Interpreter(unittest.TestCase):
             ["-c", "import json, pkgutil as p; print(list(p.iter_modules(json.__path__))[-1][1:])"],
             ["-c", "import atexit, sys; atexit.register(lambda: print(sys.last_value)); [][0]"],
             ["-c", "a = open('o', 'w'); a.write('first'); b = open('o', 'a'); b.write('second')"],
-            ["-c", ("class A:\n def __init__(s, *it): s.it = it\n def __del__(s): print(len(s.it))\n"
-                    "a = A(A())")],
+            ["-c", ("class A:\n def __init__(s, *it): s.it = it\n"
+                    " def __del__(s): print(len(s.it))\na = A(A())")],
             ["-c", ("import sys; f = open('o', 'w'); f.write('x')\n"
-                    "sys.settrace(lambda it, *_: 1 / 0 if it.f_code.co_name == 'finalize' else None)")],
+                    "sys.settrace(lambda it, *_: {'finalize': exit}.get(it.f_code.co_name))")],
             ["-c", "f = open('o', 'w'); f.write('x'); del __builtins__.vars, __builtins__.type"],
             ["-c", ("import io, os; io.FileIO('o', 'w').write(b'12')\n"
                     "io.FileIO(os.open('o', os.O_WRONLY | os.O_APPEND), 'w').write(b'3')")],

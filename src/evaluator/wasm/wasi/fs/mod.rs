@@ -168,7 +168,7 @@ impl FileSystem {
     }
 
     pub(super) fn link_count(&self, entry: Entry) -> u64 {
-        if self.is_removed(entry) { 0 } else { 1 }
+        u64::from(!self.is_removed(entry))
     }
 
     /// Adds an entry at an unused path.
