@@ -27,6 +27,7 @@ mod plain;
 
 mod streams;
 
+use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -384,6 +385,19 @@ pub(crate) fn is_allowed() -> bool {
 /// another user's file, and on network file systems.
 pub(crate) fn is_open(path: &Path, how: Opened) -> bool {
     system::is_open(path, how)
+}
+
+/// The mount points of this process, each with whether it is a `tmpfs`; see `proc_mounts(5)`.
+pub(crate) fn mounts() -> HashMap<PathBuf, bool> {
+    let table = std::fs::read("/proc/self/mounts").unwrap_or_default();
+    let parse = |line: &str| {
+        let mut fields = line.split(' ').skip(1);
+        let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
+        let unescape = |path: String, (code, text)| path.replace(code, text);
+        let path = escapes.into_iter().fold(fields.next()?.to_owned(), unescape);
+        Some((path.into(), fields.next()? == "tmpfs"))
+    };
+    String::from_utf8_lossy(&table).lines().filter_map(parse).collect()
 }
 
 /// Whether the process with this id has not exited.

@@ -13,8 +13,10 @@ import {
 
 import { EvalmeshError, LimitExceeded, NodeLost, Trap } from "./errors.js";
 import { collectWarnings, messageOf, warnOnce } from "./errors.js";
+import { absolute } from "./paths.js";
 import type { Input, Output, ProgramOptions } from "./programs.js";
-import { beginWait, listOf, map, noteError, noteProgram, plainOptions, run } from "./programs.js";
+import { beginWait, listOf, map, noteError, noteProgram, run } from "./programs.js";
+import { plainOptions, snapshotOptions } from "./programs.js";
 import { running } from "./variants.js";
 
 const START_MILLIS = 60_000;
@@ -40,7 +42,8 @@ interface Packed {
   error?: { index: number; message: string };
 }
 
-let link: Link | undefined;
+let link: (Link & { worker: Worker }) | undefined;
+let isAsking = false;
 
 /** As `run`, but blocks the thread. */
 export function runSync(
@@ -62,31 +65,45 @@ export function mapSync(
 function ask(job: Job): unknown[] {
   const options = plainOptions(job.options);
   noteProgram(job.module, options, job.inputs);
+  // The worker may not learn of a new working directory.
+  const module = typeof job.module === "string" ? absolute(job.module) : job.module;
+  const located = snapshotOptions(options);
+  // A call that Ctrl-C or a timeout of `vm` ends runs no `finally`. Its reply must reach no other.
+  if (isAsking) stopWorker();
   const { port, state } = (link ??= startWorker());
   Atomics.store(state, 0, SENT);
   const ofTool = { accept: running()?.accept, claim: running()?.claimForRequest() };
-  port.postMessage({ ...job, options: { ...options, ...ofTool } });
+  isAsking = true;
+  port.postMessage({ ...job, module, options: { ...located, ...ofTool } });
   if (Atomics.wait(state, 0, SENT, START_MILLIS) === "timed-out") {
-    link = undefined;
-    port.close();
+    stopWorker();
     throw new EvalmeshError("unavailable", "the worker thread did not start; use `run` or `map`");
   }
-  const endWait = beginWait(running());
+  const endWait = beginWait(running(), module);
   while (Atomics.load(state, 0) !== ANSWERED) Atomics.wait(state, 0, TAKEN);
   endWait();
   const reply = receiveMessageOnPort(port)?.message as Packed[] | Packed;
-  for (const warning of receiveMessageOnPort(port)?.message as string[]) warnOnce(warning);
+  const warnings = receiveMessageOnPort(port)?.message as string[];
+  isAsking = false;
+  for (const warning of warnings) warnOnce(warning);
   if (!Array.isArray(reply)) throw unpack(reply);
   return reply.map(unpack);
 }
 
-function startWorker(): Link {
+function stopWorker(): void {
+  link?.port.close();
+  void link?.worker.terminate();
+  link = undefined;
+}
+
+function startWorker(): Link & { worker: Worker } {
   const { port1, port2 } = new MessageChannel();
   const state = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   const workerData: Link = { port: port2, state };
   const options = { workerData, transferList: [port2], execArgv: [] };
-  new Worker(new URL("worker.js", import.meta.url), { ...options, env: SHARE_ENV }).unref();
-  return { port: port1, state };
+  const worker = new Worker(new URL("worker.js", import.meta.url), { ...options, env: SHARE_ENV });
+  worker.unref();
+  return { port: port1, state, worker };
 }
 
 /** The worker's side. It replies with a list of outcomes, or with the one error that was thrown. */

@@ -9,10 +9,13 @@ import { running } from "./variants.js";
 
 const MOUNTS = "/proc/self/mounts";
 
-/** Not `resolve`, which takes `link/..` for the directory of the link. */
+/**
+ * Not `resolve`, which takes `link/..` for the directory of the link. And `process.cwd` may have
+ * an old name of the working directory.
+ */
 export function absolute(path: string): string {
   if (!path) throw new EvalmeshError("invalid", "a path is empty; the working directory is `.`");
-  return isAbsolute(path) ? path : process.cwd() + sep + path;
+  return isAbsolute(path) ? path : realpathSync.native(".") + sep + path;
 }
 
 /** As `resolve`, but a path with `link/..` is left for the system to resolve. */

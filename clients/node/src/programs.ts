@@ -15,10 +15,8 @@ import { type Response, post } from "./node.js";
 import { absolute, inodes, noteUntracked } from "./paths.js";
 import { noteOutcome } from "./strays.js";
 import { noteOwnPromise } from "./timeouts.js";
-import { type Run, running } from "./variants.js";
+import { type Run, running, spoilOtherCopies } from "./variants.js";
 
-/** Stands for any program in warnings about nested calls. */
-const CALL_NAME = "run";
 
 /** One input of `map`. Its arguments and files are added to the common ones. */
 export interface Input {
@@ -163,7 +161,8 @@ export async function* events(path: string, request: object): AsyncGenerator<Eve
   // The worker of a blocking call has no tool, and gets these two among the options.
   const { claim = tool?.claimForRequest(), ...fields } = request as { claim?: string };
   const target = claim ? `${path}?claim=${claim}` : path;
-  let endWait = beginWait(tool);
+  const { module } = request as { module?: unknown };
+  let endWait = beginWait(tool, module);
   let response: Response | undefined;
   let event: Event | undefined;
   try {
@@ -175,7 +174,7 @@ export async function* events(path: string, request: object): AsyncGenerator<Eve
       if (event.name === "result") endWait(event);
       if (event.name === "warning") warnOnce((event.data as { message: string }).message);
       else yield event;
-      if (event.name === "result") endWait = beginWait(tool);
+      if (event.name === "result") endWait = beginWait(tool, module);
     }
     await response.drain();
   } finally {
@@ -188,10 +187,16 @@ export async function* events(path: string, request: object): AsyncGenerator<Eve
  * A program counts as a nested call of its tool, which may give up on it, or get it from a queue.
  * The result ends the wait with its last event, and may be called again.
  */
-export function beginWait(tool: Run | undefined): (last?: Event) => void {
+export function beginWait(tool: Run | undefined, module: unknown): (last?: Event) => void {
   const wait = { began: performance.now(), isOver: false };
+  // Only a path can be an input of the tool, so other programs need not be told apart.
+  const name = typeof module === "string" ? module : "evalmesh.run";
+  if (spoilOtherCopies()) {
+    const why = "it uses another copy of the package evalmesh; run `npm dedupe`";
+    warnOnce(`the caller of a program is not cached, because ${why}`);
+  }
   tool?.timing.beginCall(wait);
-  tool?.strays.noteOwnCall(CALL_NAME);
+  tool?.strays.noteOwnCall(name);
   return (last) => {
     if (wait.isOver) return;
     wait.isOver = true;
@@ -200,7 +205,7 @@ export function beginWait(tool: Run | undefined): (last?: Event) => void {
     tool?.timing.endWait(wait);
     tool?.timing.noteCall(origin, performance.now() - wait.began);
     // A job may make any value of the output, also one that looks like a semaphore's token.
-    noteOutcome(CALL_NAME, tool, true);
+    noteOutcome(name, tool, true);
   };
 }
 
@@ -249,6 +254,11 @@ function requestOf(
   if (typeof located === "string") files.push(located);
   const found = inodes(files, Object.values(dirs ?? {}));
   return { ...common, module: located, dirs, inodes: found, inputs: listed };
+}
+
+/** The options as they are now, with absolute paths. */
+export function snapshotOptions(options: ProgramOptions): ProgramOptions {
+  return { ...snapshot(options), dirs: byName("dirs", options.dirs, absolute) };
 }
 
 /** Tells a running tool of the paths of a program. */

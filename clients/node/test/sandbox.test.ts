@@ -2,8 +2,10 @@ import { deepEqual, equal, ok, rejects, throws } from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { copyFileSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { chdir } from "node:process";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
+import { runInNewContext } from "node:vm";
 
 import { LimitExceeded, NodeLost, Trap, map, mapSync, run, runSync, tool } from "evalmesh";
 import PQueue from "p-queue";
@@ -114,6 +116,19 @@ test("a tool whose program runs in a queue is not stale", async () => {
     deepEqual(await Promise.all([queued(1), queued(2)]), [`${text}1`, `${text}2`]);
   }
   ok(String(await warnings()).includes("in another promise chain"));
+});
+
+test("a blocking call follows the working directory, also after an interrupted one", () => {
+  const crc = join(ROOT, "examples/guests/crc32c.wasm");
+  const check = () => String(runSync(crc, { args: ["x"], files: { x: { path: "x" } } }).stdout);
+  mkdirSync("inner");
+  writeFileSync("x", "1");
+  writeFileSync("inner/x", "22");
+  ok(check().endsWith(" 1  x\n"));
+  const spin = () => runSync(ENDINGS, { entry: "spin", timeout: 0.5 });
+  throws(() => runInNewContext("spin()", { spin }, { timeout: 100 }));
+  chdir("inner");
+  ok(check().endsWith(" 2  x\n"));
 });
 
 test("a blocking call warns in the caller's thread", async () => {

@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 import pickle
+import threading
 from multiprocessing.pool import ThreadPool
 from pathlib import Path
 
@@ -158,6 +159,20 @@ def test_a_tool_that_gives_up_on_a_program_is_not_cached(node, way):
 
     for _ in "ab":
         asyncio.run(attempt(ENDINGS.read_bytes(), way))
+    assert len(ran) == 2
+
+
+def test_a_tool_whose_program_runs_in_a_daemon_thread_is_not_cached(node):
+    @evalmesh.tool(pure=True, version=1)
+    def attempt(module):
+        ran.append(1)
+        thread = threading.Thread(target=evalmesh.run, args=[module], daemon=True)
+        thread.start()
+        thread.join()
+
+    with pytest.warns(evalmesh.CacheWarning, match="a daemon thread"):
+        for _ in "ab":
+            attempt(CRC.read_bytes())
     assert len(ran) == 2
 
 

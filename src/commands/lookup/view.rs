@@ -124,7 +124,7 @@ impl View {
         seen: impl Iterator<Item = (&'a Input, &'a Digest)>,
     ) -> Self {
         let dirs = &question.dirs;
-        let mounts = if is_sandboxed { mounts() } else { HashMap::new() };
+        let mounts = if is_sandboxed { crate::observe::mounts() } else { HashMap::new() };
         let mut covers = BTreeMap::new();
         for (path, is_in_memory) in &mounts {
             if let Ok(found) = path.symlink_metadata()
@@ -189,19 +189,6 @@ fn is_empty(path: &Path, found: &fs::Metadata) -> bool {
     } else {
         found.len() == 0
     }
-}
-
-/// The mount points of this process, each with whether it is a `tmpfs`; see `proc_mounts(5)`.
-fn mounts() -> HashMap<PathBuf, bool> {
-    let table = fs::read("/proc/self/mounts").unwrap_or_default();
-    let parse = |line: &str| {
-        let mut fields = line.split(' ').skip(1);
-        let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
-        let unescape = |path: String, (code, text)| path.replace(code, text);
-        let path = escapes.into_iter().fold(fields.next()?.to_owned(), unescape);
-        Some((path.into(), fields.next()? == "tmpfs"))
-    };
-    String::from_utf8_lossy(&table).lines().filter_map(parse).collect()
 }
 
 fn file_name(agent: &str, question: &Question) -> String {

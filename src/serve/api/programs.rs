@@ -166,6 +166,8 @@ impl Programs {
         for (path, inode) in &asked.inodes {
             check_same_file(path, inode)?;
         }
+        #[cfg(unix)]
+        check_same_mounts(&asked)?;
         let module = match asked.module {
             Data::Text(path) => self.files.read(absolute(Path::new(&path))?)?,
             bytes => bytes.bytes(&self.attachments)?,
@@ -297,6 +299,25 @@ fn check_same_file(path: &Path, inode: &str) -> Result<(), ApiError> {
     }
     #[cfg(not(unix))]
     let _ = (path, inode);
+    Ok(())
+}
+
+/// A client that sends inodes names all its mount points below `dirs`. Others hide its files here.
+#[cfg(unix)]
+fn check_same_mounts(asked: &Asked) -> Result<(), ApiError> {
+    let directories: Vec<_> = asked.dirs.values().flat_map(|it| it.canonicalize()).collect();
+    if directories.is_empty() || asked.inodes.is_empty() {
+        return Ok(());
+    }
+    for point in crate::observe::mounts().into_keys() {
+        let is_below = directories.iter().any(|it| point.starts_with(it) && point != *it);
+        if is_below && !asked.inodes.contains_key(&point) {
+            return Err(ApiError::Invalid(format!(
+                "only the node has a mount at {}; give the content instead of the path",
+                point.display()
+            )));
+        }
+    }
     Ok(())
 }
 

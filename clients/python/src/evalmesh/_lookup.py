@@ -111,7 +111,7 @@ class Lookup:
         self.began, self._variant = _runs.next_number(), tool.variant
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
-            self._parent._called.add(tool.name)
+            self._parent.note_called(tool.name)
             watch_futures()
             self._parent.pending.calls.add(self)
             self.set_awaited(True)
@@ -170,6 +170,9 @@ class Lookup:
         while parent := stack[-1]._parent:
             stack.append(parent)
         return stack
+
+    def note_called(self, tool: str) -> None:
+        self._called.add(tool)
 
     def set_awaited(self, is_awaited: bool) -> None:
         if self._parent:

@@ -8,8 +8,8 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
-from . import _node, _runs
-from ._concurrency import watch_futures
+from . import _node, _runs, _strays
+from ._concurrency import check_nesting, watch_futures
 from ._errors import Error, NodeLost, ProgramError, Trap, Unavailable, from_json, warn_once
 from ._http import Connection, finish
 from ._paths import absolute, inodes, note_module, note_untracked
@@ -176,10 +176,14 @@ class Wait:
 def waiting() -> Iterator[Wait]:
     """Counts as a nested call of the running tool, which may give up on it after a timeout."""
     wait, began = Wait(), time.monotonic()
-    if not (run := _runs.parent()):
+    run = _runs.parent()
+    check_nesting(_strays.PROGRAM, run.stack() if run else [])
+    _strays.note_call(_strays.PROGRAM)
+    if not run:
         yield wait
         return
     watch_futures()
+    run.note_called(_strays.PROGRAM)
     run.pending.calls.add(wait)
     run.pending.set_awaited(wait, True)
     try:
@@ -195,7 +199,7 @@ def waiting() -> Iterator[Wait]:
 
 async def start(path: str, request: dict[str, Any], blocking: bool) -> Connection:
     """Sends the request of a program. The caller closes the response."""
-    run = _runs.current.get()
+    run = _runs.current.get() or _runs.parent()
     if run and (accept := run.accepted()):
         request = request | {"accept": accept}
     if run and (claim := run.claim_for_request()):

@@ -23,6 +23,8 @@ from ._project import Home
 from ._walk import Walk
 from ._way import Way
 
+# Stands for the tool in the call of any wasm program or shader.
+PROGRAM = "evalmesh.run"
 _MAX_SITES = 1000
 _COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>")
 # These give a task the context of whoever has submitted it.
@@ -146,6 +148,8 @@ def _reach(tool: Definition) -> _Reach:
         # It may have a `version` because its code cannot be followed.
         with contextlib.suppress(Exception):
             walk.digest([(tool.function, Way(tool.name))])
+        if walk.runs_programs:
+            walk.reach.tools[PROGRAM] = "run"
         _reaches[tool.identity] = walk.reach
     return _reaches[tool.identity]
 
