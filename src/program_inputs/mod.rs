@@ -25,6 +25,8 @@ use crate::request::{Engine, RelPath, Request, Slot, Source};
 /// The directory that a program neither sees nor changes. A hook written there would run outside of
 /// the sandbox.
 pub(crate) const GIT: &str = ".git";
+/// Begins the name of a file that is being written back. Other runs do not see it.
+pub(crate) const STAGED_PREFIX: &str = ".evalmesh-staged.";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InputError {
@@ -226,7 +228,7 @@ fn list(directory: &Path) -> io::Result<Vec<DirEntry>> {
 fn inspect(parent: &str, entry: &DirEntry, open: &[PathBuf]) -> io::Result<Option<Found>> {
     let refused = |why: &str| io::Error::new(io::ErrorKind::Unsupported, why);
     let own_name = entry.file_name();
-    if own_name == GIT {
+    if own_name == GIT || own_name.as_encoded_bytes().starts_with(STAGED_PREFIX.as_bytes()) {
         return Ok(None);
     }
     let own_name = own_name.to_str().ok_or_else(|| refused("its name is not UTF-8"))?;

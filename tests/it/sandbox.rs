@@ -68,6 +68,23 @@ fn an_edit_during_the_run_is_kept() {
 }
 
 #[test]
+fn a_directory_that_is_moved_during_the_run_does_not_come_back() {
+    for options in [["--dir", "d"], ["--dir", "."]] {
+        let home = home();
+        fs::rename(home.folder.path("d/a"), home.folder.path("d/b")).unwrap();
+        let mut command =
+            home.command(&[&["run"], &options[..], &["--entry", "read", ENDINGS]].concat());
+        let mut run = command.stdin(Stdio::piped()).spawn().unwrap();
+        // More than a pipe holds, so this returns only after the directory was read.
+        run.stdin.as_mut().unwrap().write_all(&vec![0; 2 << 20]).unwrap();
+        fs::rename(home.folder.path("d"), home.folder.path("old")).unwrap();
+        let (_, told, code) = ended(&run.wait_with_output().unwrap());
+        assert!(code == 125 && told.contains("has changed during the run"), "{told}");
+        assert!(!fs::exists(home.folder.path("d")).unwrap());
+    }
+}
+
+#[test]
 fn a_file_that_was_hidden_from_the_program_or_is_half_written_replaces_none() {
     let home = home();
     fs::write(home.folder.path("other"), "other").unwrap();

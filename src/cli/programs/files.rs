@@ -17,6 +17,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use walkdir::{DirEntry, WalkDir};
 
+use super::permissions::Rights;
 use super::write_back::{self, FileVersion, NewDirectory, Replaces, Target, WriteError};
 use crate::cli::{Failure, exit, note, printable};
 use crate::eval::Answer;
@@ -32,7 +33,9 @@ pub(crate) struct Mounts {
     dirs: Vec<Mount>,
     /// The contents that the program was given, by their real paths and those of their symlinks.
     given: BTreeMap<PathBuf, Bytes>,
-    /// The same by their names in the program.
+    /// The versions of those files when they were read.
+    versions: BTreeMap<PathBuf, Option<FileVersion>>,
+    /// The contents by their names in the program.
     seen: BTreeMap<Slot, Source>,
     /// The real paths of files and directories with several names, here or in the program.
     aliased: BTreeSet<PathBuf>,
@@ -52,14 +55,23 @@ pub(crate) struct NamedFile {
     name: String,
     /// Its real path. A pipe has none, and keeps the one that was given.
     path: PathBuf,
+    /// The path as it was given.
+    given_path: PathBuf,
     version: Option<FileVersion>,
+    rights: Option<Rights>,
 }
 
 impl NamedFile {
     /// Must be called before the file is read, so that no later edit goes unnoticed.
     pub(crate) fn new(name: &str, path: &Path) -> Result<Self, Failure> {
-        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        Ok(Self { name: inner_name(name)?, version: FileVersion::of(&path), path })
+        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        Ok(Self {
+            name: inner_name(name)?,
+            given_path: path.to_owned(),
+            version: FileVersion::of(&real),
+            rights: Rights::of(&real),
+            path: real,
+        })
     }
 }
 
@@ -69,6 +81,19 @@ struct Mount {
     /// The directory's path on this machine.
     path: PathBuf,
     access: Access,
+    /// Of the directory that was read.
+    inode: Option<u64>,
+}
+
+impl Mount {
+    /// Whether its path leads to another directory by now, or to none.
+    fn is_replaced(&self) -> bool {
+        self.path.metadata().ok().as_ref().and_then(inode_of) != self.inode
+    }
+}
+
+fn inode_of(metadata: &fs::Metadata) -> Option<u64> {
+    FileVersion::from_metadata(metadata).map(|it| it.inode)
 }
 
 /// Parses the options `--dir` and `--dir-ro`.
@@ -96,7 +121,7 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
                 Ok(real) if path.components().as_path().is_symlink() => real,
                 _ => path.to_owned(),
             };
-            mounts.push(Mount { name, path, access });
+            mounts.push(Mount { name, path, access, inode: inode_of(&metadata) });
         }
     }
     mounts.sort_by_key(|mount| mount.name.len());
@@ -115,9 +140,11 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(read_bounded(path, &file, remaining_len(&file))?)
 }
 
+/// Node gives its children sockets instead of pipes.
 pub(crate) fn is_stdin_a_pipe() -> bool {
     #[cfg(unix)]
-    return fs::metadata("/dev/stdin").is_ok_and(|it| it.file_type().is_fifo());
+    return fs::metadata("/dev/stdin")
+        .is_ok_and(|it| it.file_type().is_fifo() || it.file_type().is_socket());
     #[cfg(not(unix))]
     false
 }
@@ -158,7 +185,7 @@ impl Mounts {
     ) -> Result<Request, Failure> {
         self.is_for_shader = request.program.engine == Engine::Gpu;
         let mut inputs = Inputs::new(request);
-        for Mount { name, path, access } in &self.dirs {
+        for Mount { name, path, access, .. } in &self.dirs {
             inputs.add_directory(name, path, *access)?;
         }
         for (name, path) in files.iter().map(|file| split_mapping(file)) {
@@ -168,6 +195,9 @@ impl Mounts {
         }
         let complete = inputs.read(|path, found| {
             let bytes = Bytes::from(read_found(path, found)?);
+            if found.is_file() {
+                self.versions.insert(path.to_owned(), FileVersion::from_metadata(found));
+            }
             if self.given.insert(path.to_owned(), bytes.clone()).is_some() || has_hard_links(found)
             {
                 self.aliased.insert(path.to_owned());
@@ -192,11 +222,7 @@ impl Mounts {
         if let Ok(path) = fs::canonicalize("/dev/stdin")
             && path.is_file()
         {
-            self.files.push(NamedFile {
-                name: String::new(),
-                version: FileVersion::of(&path),
-                path,
-            });
+            self.files.extend(NamedFile::new("", &path));
         }
     }
 
@@ -250,7 +276,15 @@ impl Mounts {
         let (mut targets, mut unwritten, mut withheld) = (Vec::new(), 0, 0);
         // Such a program has left its files half written.
         let has_trapped = matches!(answer.reply.status, Status::Trap(_));
-        let names = if has_trapped { NameChanges::default() } else { answer.reply.name_changes() };
+        let mut names = answer.reply.name_changes();
+        if has_trapped {
+            names = NameChanges { moved_from: names.moved_from, ..NameChanges::default() };
+        } else if let Some(path) = self.lost_original(answer, &names) {
+            return Err(WriteError::Changed { path, written: 0 }.into_failure(answer.id));
+        }
+        // Any output may be a renamed `--file`, and only a request with mounts tells which.
+        let named = self.files.iter().chain(own_files).filter(|it| !it.name.is_empty());
+        let (of_files, none) = (named.filter_map(|it| it.rights).collect(), BTreeSet::new());
         for file in answer.reply.written_files() {
             let name = file.path.as_str();
             let (dir, name, replaces) = match (self.find_writable(name), output_dir) {
@@ -277,8 +311,9 @@ impl Mounts {
                 }
             };
             self.check_not_read_only(dir, name)?;
-            let as_private_as = self.made_from(file, own_files);
-            let target = Target { dir, name, file, replaces, moved_from: None, as_private_as };
+            let limits =
+                if self.find_writable(file.path.as_str()).is_some() { &none } else { &of_files };
+            let target = Target { dir, name, file, replaces, moved_from: None, limits };
             targets.push(Target { moved_from: self.origin(&target, &names, own_files), ..target });
         }
         let directories = self.new_directories(&names)?;
@@ -294,6 +329,28 @@ impl Mounts {
             note!("evalmesh: kept {}, which the program has removed or renamed", shown(&path));
         }
         Ok(unwritten)
+    }
+
+    /// What the program has renamed or written into, if that has changed or gone here meanwhile.
+    fn lost_original(&self, answer: &Answer, names: &NameChanges) -> Option<PathBuf> {
+        let written = answer.reply.written_files().map(|file| &file.path);
+        for name in written.chain(&names.new_directories) {
+            let Some((mount, relative)) = self.find_writable(name.as_str()) else { continue };
+            if mount.is_replaced() {
+                return Some(mount.path.clone());
+            }
+            let parent = mount.path.canonicalize().ok()?.join(relative).with_file_name("");
+            let first_inside = self.given.range(parent.clone()..).next();
+            if first_inside.is_some_and(|(it, _)| it.starts_with(&parent)) && !parent.exists() {
+                return Some(parent);
+            }
+        }
+        names.moved_from.values().find_map(|name| {
+            let (mount, relative) = self.find_writable(name.as_str())?;
+            let (path, given) = (mount.path.join(relative), self.given_at(&mount.path, relative)?);
+            let is_own = path.canonicalize().is_ok_and(|it| self.written.borrow().contains(&it));
+            (!is_own && !write_back::has_content(&path, given)).then_some(path)
+        })
     }
 
     /// A program that edits its inputs in place has no output for one that needs no change. The
@@ -388,17 +445,6 @@ impl Mounts {
         Some(given.path.clone())
     }
 
-    /// The `--file` that has the name or the content of an output.
-    fn made_from(&self, output: &OutputFile, own_files: &[NamedFile]) -> Option<PathBuf> {
-        let content = output.data.bytes().filter(|it| !it.is_empty());
-        let mut files = self.files.iter().chain(own_files).filter(|it| it.path.is_file());
-        let found = files.rfind(|it| {
-            it.name == output.path.as_str()
-                || content.is_some_and(|bytes| write_back::has_content(&it.path, bytes))
-        });
-        found.map(|it| it.path.clone())
-    }
-
     /// Whoever writes to standard input may expect the program to see what was written before.
     pub(crate) fn warn_of_later_changes(&self) {
         if let Some(path) = self.changed_meanwhile() {
@@ -418,13 +464,24 @@ impl Mounts {
             WalkDir::new(root).into_iter().filter_entry(|it| it.file_name() != GIT).flatten()
         });
         let files = entries.filter(|it| !it.file_type().is_dir()).map(DirEntry::into_path);
-        let files =
-            files.chain(self.files.iter().map(|it| it.path.clone()).filter(|it| it.is_file()));
+        // A file keeps its times if the directory above it is moved here.
+        let added = files.filter(|path| {
+            if path.is_symlink() {
+                return self.has_changed(path);
+            }
+            let mut above = path.ancestors().take_while(|it| self.contains(it));
+            !self.versions.contains_key(path) && above.any(|it| self.has_changed(it))
+        });
+        let edited = self.versions.iter().filter(|(path, then)| FileVersion::of(path) != **then);
+        let relinked = self.files.iter().filter(|it| {
+            it.version.is_some() && it.given_path.canonicalize().is_ok_and(|real| real != it.path)
+        });
+        let replaced = self.dirs.iter().filter(|it| it.is_replaced()).map(|it| &it.path);
+        let others =
+            edited.map(|(path, _)| path).chain(relinked.map(|it| &it.given_path)).chain(replaced);
         let streams: Vec<_> =
             ["/dev/stdout", "/dev/stderr"].iter().flat_map(fs::canonicalize).collect();
-        let is_own = |path: &PathBuf| written.contains(path) || streams.contains(path);
-        let changed = files.filter(|path| !is_own(path) && self.has_changed(path));
-        changed.chain(self.given.keys().filter(|path| !path.exists()).cloned()).next()
+        added.chain(others.cloned()).find(|path| !written.contains(path) && !streams.contains(path))
     }
 
     /// Whether a file was written, or moved to this path, after the inputs were read.

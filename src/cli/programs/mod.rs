@@ -9,6 +9,7 @@ pub(super) mod inspect;
 pub(super) mod limits;
 pub(super) mod live;
 pub(super) mod map;
+mod permissions;
 #[cfg(feature = "wasm")]
 pub(super) mod publish;
 pub(super) mod run;

@@ -11,9 +11,12 @@ use std::time::{Duration, SystemTime};
 
 use tempfile::TempPath;
 
+use super::permissions::{self, Rights, narrow};
+#[cfg(unix)]
+use super::permissions::{copy_owner_and_attributes, mode_for_group};
 use crate::cli::{Failure, exit, note, printable};
 use crate::id::ContentId;
-use crate::program_inputs::GIT;
+use crate::program_inputs::{GIT, STAGED_PREFIX};
 use crate::reply::OutputFile;
 
 /// A file that is to be written to `dir/name`.
@@ -24,8 +27,8 @@ pub(super) struct Target<'a> {
     pub(super) replaces: Replaces<'a>,
     /// The file that the program has renamed to this.
     pub(super) moved_from: Option<PathBuf>,
-    /// An input from which it is made. Others may read it only if they may read that.
-    pub(super) as_private_as: Option<PathBuf>,
+    /// If the file is new, only those have rights to it who can read all of these.
+    pub(super) limits: &'a BTreeSet<Rights>,
 }
 
 /// A directory that is to be made at `dir/name`, even if it gets no files.
@@ -50,7 +53,7 @@ pub(super) enum Replaces<'a> {
 /// Differs once a file is written or replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileVersion {
-    inode: u64,
+    pub(super) inode: u64,
     len: u64,
     pub(super) changed: SystemTime,
 }
@@ -58,7 +61,10 @@ pub(super) struct FileVersion {
 impl FileVersion {
     /// `None` if there is no such file. A symlink is not followed.
     pub(super) fn of(path: &Path) -> Option<Self> {
-        let metadata = path.symlink_metadata().ok()?;
+        Self::from_metadata(&path.symlink_metadata().ok()?)
+    }
+
+    pub(super) fn from_metadata(metadata: &fs::Metadata) -> Option<Self> {
         // The ctime where there is one, since `mv` and `cp -p` keep the mtime.
         #[cfg(unix)]
         let (inode, changed) = {
@@ -264,22 +270,17 @@ impl Target<'_> {
         }
         // The file's own name is left out, since it may be as long as a name can be.
         let mut temporary = tempfile::Builder::new()
-            .prefix(".evalmesh.")
+            .prefix(STAGED_PREFIX)
             .make_in(path.with_file_name(""), |path| File::create_new(path))?;
         let file = temporary.as_file_mut();
         #[cfg(unix)]
         if let Some(original) = self.moved_from.as_deref().or(old.is_some().then_some(path)) {
             copy_owner_and_attributes(original, file)?;
         }
-        let mut permissions = match self.inherited(old) {
+        let permissions = match self.inherited(old) {
             Some(old) => old,
-            None => file.metadata()?.permissions(),
+            None => permissions::of_new_file(&file.metadata()?, self.limits),
         };
-        if let Some(Ok(limit)) =
-            self.as_private_as.as_ref().map(|it| self.effective_permissions(it))
-        {
-            permissions = narrow(permissions, limit);
-        }
         file.set_permissions(self.permissions(permissions))?;
         file.write_all(self.bytes())?;
         Ok(Some(temporary.into_temp_path()))
@@ -326,20 +327,6 @@ impl Target<'_> {
     }
 }
 
-/// Lets others read and write only what `limit` lets them.
-#[expect(clippy::needless_pass_by_value, reason = "for `reduce`")]
-fn narrow(own: fs::Permissions, limit: fs::Permissions) -> fs::Permissions {
-    #[cfg(unix)]
-    let own = {
-        use std::os::unix::fs::PermissionsExt;
-
-        fs::Permissions::from_mode(own.mode() & (limit.mode() | !0o066))
-    };
-    #[cfg(not(unix))]
-    let _ = limit;
-    own
-}
-
 /// Fails where a rename would, so that this is known before any file is replaced.
 #[cfg(target_os = "linux")]
 fn check_replaceable(path: &Path) -> io::Result<()> {
@@ -359,48 +346,6 @@ fn check_replaceable(path: &Path) -> io::Result<()> {
     let user = rustix::process::geteuid().as_raw();
     if directory.mode() & STICKY != 0 && ![0, file.stx_uid, directory.uid()].contains(&user) {
         return Err(io::Error::other("in its directory only its owner may replace it"));
-    }
-    Ok(())
-}
-
-#[cfg(unix)]
-fn copy_owner_and_attributes(original: &Path, file: &File) -> io::Result<()> {
-    use std::os::unix::fs::{MetadataExt, fchown};
-
-    // If it is gone, the check for changes decides.
-    let Ok(metadata) = original.metadata() else { return Ok(()) };
-    // As in editors: only root can give a file away, and others can keep a group of theirs.
-    let _ = fchown(file, None, Some(metadata.gid()));
-    if fchown(file, Some(metadata.uid()), None).is_err() {
-        // Only its owner can tell whether a file is open.
-        let what =
-            "was another user's; if a process has it open, what that writes from now on is lost";
-        note!("evalmesh: {} {what}", printable(&original.to_string_lossy()));
-    }
-    if file.metadata()?.gid() != metadata.gid()
-        && (metadata.mode() >> 3) & !metadata.mode() & 7 != 0
-    {
-        return Err(io::Error::other("its group has rights that another group would get"));
-    }
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};
-
-        const MAX_BYTES: usize = 64 * 1024;
-        const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
-        // The new file may have got them from its directory.
-        for inherited in [ACL, DEFAULT_ACL] {
-            let _ = fremovexattr(file, inherited);
-        }
-        let mut names = vec![0; MAX_BYTES];
-        let len = listxattr(original, &mut names[..]).unwrap_or(0);
-        for name in names[..len].split(|byte| *byte == 0) {
-            if name == ACL || name == DEFAULT_ACL || name.starts_with(b"user.") {
-                let mut value = vec![0; MAX_BYTES];
-                let len = getxattr(original, name, &mut value[..])?;
-                fsetxattr(file, name, &value[..len], XattrFlags::empty())?;
-            }
-        }
     }
     Ok(())
 }
@@ -432,24 +377,6 @@ impl NewDirectory<'_> {
         let narrower = own.mode() & (original | !0o077);
         (narrower != own.mode()).then(|| (path, fs::Permissions::from_mode(narrower)))
     }
-}
-
-/// The mode of a file, with the rights that the members of `group` are sure to have.
-#[cfg(unix)]
-fn mode_for_group(path: &Path, group: u32) -> io::Result<u32> {
-    use std::os::unix::fs::MetadataExt;
-
-    let file = path.metadata()?;
-    // With an ACL, the group's bits are only an upper bound.
-    #[cfg(target_os = "linux")]
-    let has_acl = rustix::fs::getxattr(path, ACL, &mut [0_u8; 0][..]).is_ok();
-    #[cfg(not(target_os = "linux"))]
-    let has_acl = false;
-    if file.gid() == group && !has_acl {
-        return Ok(file.mode());
-    }
-    let of_others = file.mode() & 0o007;
-    Ok(file.mode() & (!0o070 | of_others << 3))
 }
 
 pub(super) fn has_content(path: &Path, bytes: &[u8]) -> bool {
@@ -487,9 +414,6 @@ fn make_parents(dir: &Path, name: &Path, made: &mut Vec<PathBuf>) -> io::Result<
     Ok(dir.canonicalize()?.join(name))
 }
 
-#[cfg(target_os = "linux")]
-const ACL: &[u8] = b"system.posix_acl_access";
-
 #[cfg(all(test, unix))]
 mod tests {
     use std::os::unix::fs::symlink;
@@ -503,13 +427,14 @@ mod tests {
             executable: false,
             data: "new".into(),
         };
+        let limits = &BTreeSet::new();
         let targets = names.iter().map(|&(name, replaces)| Target {
             dir,
             name,
             file,
             replaces,
             moved_from: None,
-            as_private_as: None,
+            limits,
         });
         write_all(&[], &targets.collect::<Vec<_>>()).map(drop)
     }

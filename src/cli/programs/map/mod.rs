@@ -106,7 +106,7 @@ pub(crate) fn run(args: &MapArgs) -> Result<u8, Failure> {
         } else {
             let programs = program::Programs::new(args, words).await?;
             let result = run_all(args, listed, &programs).await;
-            if listed.is_none() {
+            if listed.is_none() || args.stdin.is_some() {
                 programs.mounts.warn_of_later_changes();
             }
             programs.close().await;
