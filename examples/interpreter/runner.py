@@ -29,7 +29,7 @@ import types
 import warnings
 import zlib
 from collections.abc import Callable, Iterator
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from typing import Any
 
@@ -63,13 +63,21 @@ class Library(importlib.abc.InspectLoader):
 
     def __init__(self, root: Path) -> None:
         self.modules: dict[str, tuple[Path, bytes]] = {}
-        for path in root.rglob("*.py"):
-            parts = path.relative_to(root).with_suffix("").parts
+        for source in root.rglob("*.py"):
+            # The code may have a directory with the name of `root`.
+            path = LIBRARY_ENTRY / source.relative_to(root)
+            parts = source.relative_to(root).with_suffix("").parts
             if parts[0] not in LEFT_OUT:
-                code = marshal.dumps(compile(path.read_bytes(), path, "exec"))
+                code = marshal.dumps(compile(source.read_bytes(), path, "exec"))
                 self.modules[".".join(parts).removesuffix(".__init__")] = path, zlib.compress(code)
-        folders = {path.parent for path, _ in self.modules.values()} - {root}
-        self.packages = {str(it): ".".join(it.relative_to(root).parts) for it in folders}
+        self.packages = {str(path.parent): name for name, (path, _) in self.modules.items()
+                         if path.stem == "__init__"}
+
+    def adopt_imported_packages(self) -> None:
+        """Makes those that the build has imported look for their modules here."""
+        for path, name in self.packages.items():
+            if name in sys.modules:
+                vars(sys.modules[name])["__path__"][:] = [path]
 
     def finder(self, entry: str) -> Any:
         """A hook for `sys.path_hooks`, so that the library has its usual place in the search."""
@@ -125,7 +133,8 @@ def open_descriptor(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | N
     """With `O_APPEND` the C library would lose the position, so `write_all` appends by seeking."""
     fd = C_OPEN_DESCRIPTOR(path, flags & ~os.O_APPEND, mode, dir_fd=dir_fd)
     APPENDING.pop(fd, None)
-    if flags & os.O_APPEND:
+    # In WASI, `O_RDWR` includes `O_WRONLY`.
+    if flags & os.O_APPEND and flags & os.O_WRONLY:
         APPENDING[fd] = C_FSTAT(fd).st_ino
     return fd
 
@@ -264,10 +273,10 @@ class Run:
         status = 1
         try:
             status = exit_status(environment.get_arguments()[1:])
-            finalize()
-            output = vars(sys).get("stdout")
-            if output is not None and not getattr(output, "closed", False):
-                output.flush()
+            try:
+                end_streams()
+            finally:
+                finalize()
         except BaseException as error:  # noqa: BLE001
             # The status must not claim that all has been written.
             status = 120
@@ -281,6 +290,7 @@ class Run:
 
 
 def exit_status(arguments: list[str]) -> int:
+    failure = None
     try:
         try:
             try:
@@ -294,11 +304,13 @@ def exit_status(arguments: list[str]) -> int:
         except SystemExit:
             raise
         except BaseException as error:  # noqa: BLE001
-            vars(sys).update(last_exc=error, last_value=error, last_type=type(error),
-                             last_traceback=error.__traceback__)
-            report(error)
+            failure = error
+        if failure is not None:
+            vars(sys).update(last_exc=failure, last_value=failure, last_type=type(failure),
+                             last_traceback=failure.__traceback__)
+            report(failure)
             # CPython ends by SIGINT, for which shells give this status.
-            return 130 if type(error) is KeyboardInterrupt else 1
+            return 130 if type(failure) is KeyboardInterrupt else 1
     # An `excepthook` may exit too.
     except SystemExit as end:
         if end.code is None or isinstance(end.code, int):
@@ -347,6 +359,7 @@ def execute(arguments: list[str]) -> None:
         case [file, *_] if os.path.isfile(file):
             name = main.__file__ = os.path.abspath(file)
             source = importlib.util.decode_source(Path(file).read_bytes())
+            vars(main).update(__loader__=SourceFileLoader("__main__", name), __cached__=None)
             sys.path[0] = os.path.dirname(name)
         case _:
             print(f"cannot run {arguments[0]!r}\n{USAGE}", file=sys.stderr)
@@ -401,16 +414,30 @@ def forget_shadowed_modules(names: set[str]) -> None:
                 del sys.modules[loaded]
 
 
+def end_streams() -> None:
+    """Runs the exit functions, flushes the code's streams, and puts the real ones back."""
+    if getattr(sys.modules.get("threading"), "_threading_atexits", None):
+        vars(sys.modules["threading"])["_shutdown"]()
+    atexit._run_exitfuncs()
+    streams = standard_streams()
+    FINALIZED.extend([*streams, vars(sys).get("stdin")])
+    try:
+        for stream in streams:
+            if stream is not None and not getattr(stream, "closed", False):
+                stream.flush()
+    finally:
+        for name in ("stdin", "stdout", "stderr"):
+            setattr(sys, name, vars(sys).get(f"__{name}__"))
+
+
 def finalize() -> None:
     """Runs all finalizers, so that files that are still open lose no data.
 
     Nothing is freed: finalizers see all variables, and deep structures need no stack.
     """
-    if getattr(sys.modules.get("threading"), "_threading_atexits", None):
-        vars(sys.modules["threading"])["_shutdown"]()
-    atexit._run_exitfuncs()
     warnings.simplefilter("ignore", ResourceWarning)
-    flush(standard_streams())
+    # In a cycle, a file may be closed before its buffer.
+    flush_all()
     # As in CPython, a collection puts objects after those that refer to them. The collector lists
     # only the objects of this run, since those of the build are frozen.
     gc.collect()
@@ -506,7 +533,8 @@ def replace(module: types.ModuleType, name: str, function: Callable[..., Any]) -
     setattr(module, name, builtin)
 
 
-sys.path_hooks.insert(0, Library(Path(traceback.__file__).parent).finder)
+library = Library(Path(traceback.__file__).parent)
+sys.path_hooks.insert(0, library.finder)
 # A private copy of the library's `open` in Python, which takes its classes from these variables.
 python_io = vars(importlib.import_module("_pyio"))
 del sys.modules["_pyio"]
@@ -522,6 +550,8 @@ replace(os, "write", write_all)
 replace(os, "pwrite", write_at)
 replace(os, "chdir", change_directory)
 replace(os, "_exit", exit_now)
+# The code may patch the real one.
+python_io["os"] = types.SimpleNamespace(**vars(os))
 replace(_sqlite3, "connect", connect)
 Connection.__module__ = "sqlite3"
 vars(_sqlite3)["Connection"] = Connection
@@ -529,6 +559,7 @@ vars(_sqlite3)["Connection"] = Connection
 vars(time).update(process_time=time.monotonic, process_time_ns=time.monotonic_ns)
 for preloaded in PRELOADED:
     importlib.import_module(preloaded)
+library.adopt_imported_packages()
 sys.path_importer_cache.clear()
 # Compiled modules would be output files.
 sys.dont_write_bytecode = True

@@ -131,6 +131,9 @@ class Interpreter(unittest.TestCase):
             ["-c", "f = open('o', 'w'); f.write('x'); del __builtins__.vars, __builtins__.type"],
             ["-c", ("import io, os; io.FileIO('o', 'w').write(b'12')\n"
                     "io.FileIO(os.open('o', os.O_WRONLY | os.O_APPEND), 'w').write(b'3')")],
+            ["-c", ("import sys\nclass A:\n def __del__(s): print('bye')\n"
+                    "a = A(); sys.stdout = open('o', 'w'); print('x')")],
+            ["-c", "import sys; sys.excepthook = lambda *_: print(sys.exc_info()); 1 / 0"],
             ["-c", "import email.utils as it; print(it.formatdate(0), '€'.encode('cp1252'))"],
         ]:
             with self.subTest(args):
@@ -188,6 +191,16 @@ class Interpreter(unittest.TestCase):
         files = {"a/m.py": "X = 1", "b/a/m.py": "X = 2"}
         code = "import os; os.chdir('b'); import m; print(m.X)"
         self.assertEqual(self.succeed(code, files=files, env={"PYTHONPATH": "a"}).stdout, b"1\n")
+
+    def test_a_file_in_a_cycle_is_flushed(self):
+        code = "a = [open('o', 'w')]; a += [a]; a[0].write('x'); gc.collect(); del a"
+        self.assertEqual(self.succeed(f"import gc; {code}").files, {"o": b"x"})
+
+    def test_a_directory_may_have_the_name_that_the_library_had_in_the_build(self):
+        files = {"python/email/__init__.py": "", "python/email/utils.py": "print('mine')"}
+        code = "import json.tool, concurrent.futures, xml.etree.ElementTree, email.utils"
+        result = self.succeed(code, files=files, env={"PYTHONPATH": "python"})
+        self.assertEqual(result.stdout, b"mine\n")
 
     def test_a_zip_file_on_the_search_path_comes_before_the_library(self):
         archive = io.BytesIO()

@@ -41,7 +41,12 @@ impl Wasi {
     ) -> HostResult {
         let stat = if self.fd(fd)?.is_stream() {
             // A stream reports its descriptor as its inode.
-            filestat(filetype::UNKNOWN, fd.into(), 1, 0, FileTimes::FIXED)
+            let mut stat = filestat(filetype::UNKNOWN, fd.into(), 1, 0, FileTimes::FIXED);
+            // On the same device, that would be the inode of a directory.
+            if self.abi >= WasmAbi::V3 {
+                stat[..8].fill(0);
+            }
+            stat
         } else {
             self.entry_stat(self.entry(fd)?)
         };
