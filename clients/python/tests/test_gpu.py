@@ -382,6 +382,18 @@ def test_an_axis_that_the_shader_does_not_read_needs_groups():
         evalmesh.gpu(text, {"x": np.ones((4, 4), "f4")}, {"y": "x"}, grid="y")
 
 
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "for (; k > 33; k += 4) { n++; if n >= 4 { break; } }",
+        "loop { if k <= 33 { break; } continuing { n++; k += 4; break if n >= 4; } }",
+    ],
+)
+def test_a_portable_loop_ends_when_its_counter_wraps_around(loop):
+    text = shader("u32", "u32", f"var n = 0u; var k = 0xffffffffu; {loop} y = n + x;", size="1")
+    assert evalmesh.gpu(text, {"x": 0}, grid=1, device_class="portable")["y"] == 1
+
+
 def test_equal_strides_of_unrelated_factors_need_a_grid():
     text = shader(body="y[id.z * 6 + id.y * u32(x[0]) * 3 + id.x] = 1;")
     for grid in (None, "y"):

@@ -15,6 +15,7 @@ mod barriers;
 mod branches;
 mod cost;
 mod describe;
+mod exits;
 mod miscompiled;
 mod nesting;
 mod operands;
@@ -130,10 +131,11 @@ pub(super) fn prepare(
             let new_info = validate(&new_module, &new_text, features)?;
             let (control, race_detector) =
                 (races::control_buffer(&new_module), RaceDetector::new(&new_module, &new_info));
-            rewrite::rewrite(&mut new_module, &new_info, control)?;
+            let steps_left = rewrite::rewrite(&mut new_module, &new_info, control)?;
             // `new_info` predates the rewriting, but only its use of global variables is read,
             // which has not changed.
             races::instrument_module(&mut new_module, &new_info, &race_detector)?;
+            exits::hide(&mut new_module, steps_left);
             return Ok(PreparedShader {
                 module: new_module,
                 resources,
@@ -143,7 +145,11 @@ pub(super) fn prepare(
         }
     }
     // `None`: there is no control buffer yet, so `rewrite` declares one.
-    rewrite::rewrite(&mut module, &info, None)?;
+    let steps_left = rewrite::rewrite(&mut module, &info, None)?;
+    // In a device class it could change the rounding of floats, which older nodes share.
+    if portable {
+        exits::hide(&mut module, steps_left);
+    }
     Ok(PreparedShader { module, resources, entries, race_detector: None })
 }
 

@@ -28,7 +28,7 @@ use crate::error::Refusal;
 
 type ExprHandle = Handle<Expression>;
 
-/// Rewrites all functions of a validated shader.
+/// Rewrites all functions of a validated shader. Returns its step counter.
 ///
 /// `control` is `Some` if the race detector's WGSL runtime (`races`) was prepended to the shader.
 /// That runtime declares the control buffer itself, and its functions are trusted and left
@@ -37,7 +37,7 @@ pub(super) fn rewrite(
     module: &mut Module,
     info: &ModuleInfo,
     control: Option<Handle<GlobalVariable>>,
-) -> Result<(), Refusal> {
+) -> Result<Handle<GlobalVariable>, Refusal> {
     let globals = AddedGlobals::add_to(module, control);
     let handles = module.functions.iter();
     let handles =
@@ -63,7 +63,7 @@ pub(super) fn rewrite(
         )?;
         module.entry_points[index].function = rewritten;
     }
-    Ok(())
+    Ok(globals.steps_left)
 }
 
 /// The variables that are added to a shader.
