@@ -22,6 +22,7 @@ import {
   asNested,
   inherited,
   isDerivedToRun,
+  isRelativeModule,
   isOfModule,
   ofModule,
   variable,
@@ -29,6 +30,7 @@ import {
   warnOfFormer,
 } from "./nested.js";
 import { type Address, type Body, type Event, type Response, post, postTo } from "./node.js";
+import { absolute, isUnreadable, workingDirectory } from "./paths.js";
 import { Pauses, now } from "./pauses.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
@@ -59,6 +61,8 @@ export class Exchange {
   readonly #tool: Definition;
   readonly #args: unknown[];
   readonly #dir: string;
+  /** A lookup finds the relative paths of modules from here. */
+  readonly #cwd = workingDirectory();
   readonly #tape?: string;
   /** The request with the key of version 0.1, while that is the one to send. */
   #former?: string;
@@ -184,6 +188,10 @@ export class Exchange {
     this.pauses.stop();
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);
+    if (this.#parent && this.#parent.#cwd !== this.#cwd) {
+      // Its lookup would hash another file.
+      this.#parent.#isVolatile ||= [...this.#tool.variables].some(isRelativeModule);
+    }
     this.setAwaited(false);
     this.#parent?.timing.noteCall(this.answer?.origin, now() - this.#started);
     if (this.#parent && this.#made) this.#parent.#trail.calls.push(this.#made);
@@ -648,7 +656,11 @@ export class Exchange {
   }
 
   noteModule(path: string): void {
-    if (this.isMemoised) for (const name of ofModule(path, this.#tool)) this.#trackOwn(name);
+    if (!this.isMemoised) return;
+    const found = workingDirectory() === this.#cwd ? path : absolute(path);
+    // The node may be another user, who can read it.
+    if (isUnreadable(found)) this.noteVolatile();
+    for (const name of ofModule(found, this.#tool)) this.#trackOwn(name);
   }
 
   /** The node has read them later than this side. It records nothing if a value differs. */

@@ -52,6 +52,10 @@ export function ofModule(path: string, tool: Definition): string[] {
   return isAbsolute(path) ? [MODULE + path, CHECKOUT + tool.name] : [MODULE + path];
 }
 
+export function isRelativeModule(name: string): boolean {
+  return name.startsWith(MODULE) && !isAbsolute(name.slice(MODULE.length));
+}
+
 /** Running a module is no sign that a function reads its inputs through its `Call`. */
 export function isOfModule(name = ""): boolean {
   return name.startsWith(MODULE) || name.startsWith(CHECKOUT);

@@ -1,7 +1,8 @@
 /** The paths that a client gives to the node, which then reads the files itself. */
 
 import { createHash } from "node:crypto";
-import { existsSync, lstatSync, readFileSync, realpathSync, statSync } from "node:fs";
+import { closeSync, existsSync, lstatSync, openSync, readFileSync } from "node:fs";
+import { realpathSync, statSync } from "node:fs";
 import { isAbsolute, join, resolve, sep } from "node:path";
 
 import { EvalmeshError, warnOnce } from "./errors.js";
@@ -62,6 +63,23 @@ export function moduleFingerprint(path: string): string {
     return createHash("sha256").update(readFileSync(path)).digest("hex");
   } catch {
     return "unreadable";
+  }
+}
+
+export function isUnreadable(path: string): boolean {
+  try {
+    if (statSync(path).isFile()) closeSync(openSync(path, "r"));
+    return false;
+  } catch {
+    return existsSync(path);
+  }
+}
+
+export function workingDirectory(): string | undefined {
+  try {
+    return process.cwd();
+  } catch {
+    return undefined;
   }
 }
 

@@ -189,14 +189,12 @@ export async function* events(path: string, request: object): AsyncGenerator<Eve
  */
 export function beginWait(tool: Run | undefined, module: unknown): (last?: Event) => void {
   const wait = { began: performance.now(), isOver: false };
-  // Only a path can be an input of the tool, so other programs need not be told apart.
   const name = typeof module === "string" ? module : "evalmesh.run";
   if (spoilOtherCopies()) {
     const why = "it uses another copy of the package evalmesh; run `npm dedupe`";
     warnOnce(`the caller of a program is not cached, because ${why}`);
   }
   tool?.timing.beginCall(wait);
-  tool?.strays.noteOwnCall(name);
   return (last) => {
     if (wait.isOver) return;
     wait.isOver = true;

@@ -125,6 +125,39 @@ def test_a_tool_runs_again_when_its_module_changes(node):
     assert len(ran) == 2
 
 
+def test_a_program_is_no_input_that_makes_a_plain_tool_cached(node):
+    @evalmesh.tool(version=1)
+    def plain(module):
+        ran.append(1)
+        return evalmesh.run(module, entry="exit").status
+
+    with pytest.warns(evalmesh.CacheWarning, match="reads nothing"):
+        for _ in "ab":
+            plain(str(ENDINGS))
+    assert len(ran) == 2
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_tool_that_changes_its_directory_follows_the_module_there(node, is_nested):
+    @evalmesh.tool(pure=True, version=1)
+    def inner():
+        return evalmesh.run("m.wasm", stdin="text").stdout
+
+    @evalmesh.tool(pure=True, version=1, key=None)
+    def outer(is_nested):
+        os.chdir("tree")
+        try:
+            return inner() if is_nested else evalmesh.run("m.wasm", stdin="text").stdout
+        finally:
+            os.chdir("..")
+
+    os.mkdir("tree")
+    Path("m.wasm").write_bytes(CRC.read_bytes())
+    for module in (CRC, COMPRESS):
+        Path("tree/m.wasm").write_bytes(module.read_bytes())
+        assert outer(is_nested) == evalmesh.run(module, stdin="text").stdout
+
+
 def test_a_function_of_numbers_is_called(node):
     assert evalmesh.run(CRC.with_name("queens.wasm"), ["6"], entry="queens").stdout == b"4\n"
 

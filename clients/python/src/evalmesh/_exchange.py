@@ -177,7 +177,8 @@ class Exchange(Lookup):
     async def _check_strays(self) -> None:
         if not self.is_memoised or self._is_volatile:
             return
-        if inner := _strays.suspect(self.tool, self._function_began, self._called):
+        called = self._called | {_strays.PROGRAM} if self.has_run_programs else self._called
+        if inner := _strays.suspect(self.tool, self._function_began, called):
             fate = "kept on the tape but in doubt" if self._is_taped() else "not cached"
             warn_once(
                 f"the result of `{self.tool.name}` is {fate}, because a worker that lacks its "

@@ -33,6 +33,26 @@ def value(name: str, is_taped: bool) -> str | None:
     return sendable(os.environ.get(name))
 
 
+def working_directory() -> str | None:
+    try:
+        return os.getcwd()
+    except OSError:
+        return None
+
+
+def is_relative_module(name: str) -> bool:
+    return name.startswith(MODULE) and not os.path.isabs(name.removeprefix(MODULE))
+
+
+def is_unreadable(path: str) -> bool:
+    try:
+        if os.path.isfile(path):
+            os.close(os.open(path, os.O_RDONLY))
+    except OSError:
+        return True
+    return False
+
+
 def _module(path: str) -> str:
     if not os.path.isfile(path):
         return "no file"

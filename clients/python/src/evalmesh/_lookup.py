@@ -86,6 +86,9 @@ class Lookup:
         self.pending = Pending()
         # The names of the tools of its nested calls.
         self._called: set[str] = set()
+        self.has_run_programs = False
+        # A lookup finds the relative paths of modules from here.
+        self._cwd = _inputs.working_directory()
         self._parent: Self | None = _runs.parent()
         try:
             is_taped = bool(self._parent and self._parent._is_taped())
@@ -111,7 +114,7 @@ class Lookup:
         self.began, self._variant = _runs.next_number(), tool.variant
         if self._parent:
             self._variant = tool.variant and tool.variant.asked_by(self._parent)
-            self._parent.note_called(tool.name)
+            self._parent._called.add(tool.name)
             watch_futures()
             self._parent.pending.calls.add(self)
             self.set_awaited(True)
@@ -154,6 +157,11 @@ class Lookup:
             self.is_closed = True
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True
+        if self._parent and self._parent._cwd != self._cwd:
+            # Its lookup would hash another file.
+            self._parent._is_volatile |= any(
+                map(_inputs.is_relative_module, [*self.tool.variables])
+            )
         if self._parent and self._parent.is_memoised and self._made:
             self._parent._calls.append(self._made)
             for name in self._made.changed_since(self._parent._made):
@@ -170,9 +178,6 @@ class Lookup:
         while parent := stack[-1]._parent:
             stack.append(parent)
         return stack
-
-    def note_called(self, tool: str) -> None:
-        self._called.add(tool)
 
     def set_awaited(self, is_awaited: bool) -> None:
         if self._parent:
@@ -486,6 +491,11 @@ class Lookup:
 
     def note_module(self, path: str) -> None:
         """The function runs the wasm module at this path."""
+        if _inputs.working_directory() != self._cwd:
+            path = os.path.join(os.getcwd(), path)
+        # The node may be another user, who can read it.
+        if _inputs.is_unreadable(path):
+            self.note_volatile()
         finish(self._track_variable(_inputs.MODULE + path, blocking=True))
         if os.path.isabs(path):
             # In another checkout, the same code may arrive at another path.

@@ -23,6 +23,8 @@ OnOutput = Callable[[Literal["stdout", "stderr"], bytes], object]
 
 # The origin of a step that waits for no answer.
 AT_ONCE = "memory"
+# What a node of version 0.1 says.
+_NO_INODES = "unknown field `inodes`"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -168,6 +170,8 @@ async def _amap(request: dict[str, Any], check: bool) -> AsyncIterator[Output | 
 class Wait:
     """A wait for a program."""
 
+    claim = None
+    """Unlike the call of a tool, it has none."""
     origin: str | None = None
     """That of the answer, once it is there."""
 
@@ -177,13 +181,13 @@ def waiting() -> Iterator[Wait]:
     """Counts as a nested call of the running tool, which may give up on it after a timeout."""
     wait, began = Wait(), time.monotonic()
     run = _runs.parent()
-    check_nesting(_strays.PROGRAM, run.stack() if run else [])
+    check_nesting(_strays.PROGRAM, [wait, *(run.stack() if run else [])])
     _strays.note_call(_strays.PROGRAM)
     if not run:
         yield wait
         return
     watch_futures()
-    run.note_called(_strays.PROGRAM)
+    run.has_run_programs = True
     run.pending.calls.add(wait)
     run.pending.set_awaited(wait, True)
     try:
@@ -199,7 +203,7 @@ def waiting() -> Iterator[Wait]:
 
 async def start(path: str, request: dict[str, Any], blocking: bool) -> Connection:
     """Sends the request of a program. The caller closes the response."""
-    run = _runs.current.get() or _runs.parent()
+    run = _runs.parent() or _runs.current.get()
     if run and (accept := run.accepted()):
         request = request | {"accept": accept}
     if run and (claim := run.claim_for_request()):
@@ -209,7 +213,8 @@ async def start(path: str, request: dict[str, Any], blocking: bool) -> Connectio
     except Unavailable as error:
         raise _noted(NodeLost(str(error))) from error
     except Error as error:
-        if error.kind != "invalid":
+        # The caller tries again without that field.
+        if _NO_INODES not in str(error):
             _noted(error)
         raise
 
@@ -225,8 +230,7 @@ async def _start(route: str, request: dict[str, Any], blocking: bool) -> Connect
         checked = request | {"inodes": inodes(module + files, directories)}
         return await start(route, checked, blocking)
     except Error as error:
-        # That is a node of version 0.1.
-        if "unknown field `inodes`" not in str(error):
+        if _NO_INODES not in str(error):
             raise
     return await start(route, request, blocking)
 

@@ -160,9 +160,10 @@ def has_started_any() -> bool:
 
 
 def possibly_running() -> list[Run]:
-    """As `running`, but a thread that is in no call may work for any of them."""
+    """The `parent`, if it is memoised. But a thread that is in no call may work for any run."""
     if current.get() or threading.current_thread() is threading.main_thread():
-        return [run] if (run := running()) else []
+        run = parent()
+        return [run] if run and run.is_memoised else []
     with lock:
         return [run for run in _started if run.is_memoised and not run.is_closed]
 
