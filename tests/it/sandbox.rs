@@ -260,3 +260,13 @@ fn a_socket_in_the_output_directory_is_kept() {
     let (_, told, code) = home.ran(&args);
     assert!(code == 125 && told.contains("a socket"), "{told}");
 }
+
+#[test]
+fn a_map_writes_all_files_although_its_output_is_closed() {
+    let home = home();
+    let options = ["map", "--file", "d/a", "--file", "x/{}=d/a", "--output-dir", "o/{}"];
+    let args = [&options[..], &["--entry", "exit", ENDINGS, ":::", "1", "2", "3"]].concat();
+    let (_, closed) = std::io::pipe().unwrap();
+    assert!(home.command(&args).stdout(closed).output().unwrap().status.success());
+    assert_eq!(content(&home, "o/3/d/a"), "before\n");
+}

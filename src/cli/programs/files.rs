@@ -15,13 +15,13 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use walkdir::{DirEntry, WalkDir};
 
+use super::listing::{Listing, Version};
 use super::permissions::Rights;
-use super::write_back::{self, FileVersion, NewDirectory, Replaces, Target, WriteError};
+use super::write_back::{self, NewDirectory, Replaces, Target, WriteError};
 use crate::cli::{Failure, exit, note, printable};
 use crate::eval::Answer;
-use crate::program_inputs::{GIT, InputError, Inputs, inner_name, read_bounded, read_found};
+use crate::program_inputs::{InputError, Inputs, inner_name, read_bounded, read_found};
 use crate::reply::{OutputFile, Status};
 use crate::request::mounts::{Access, NameChanges};
 use crate::request::{Engine, Request, Slot, Source};
@@ -33,8 +33,8 @@ pub(crate) struct Mounts {
     dirs: Vec<Mount>,
     /// The contents that the program was given, by their real paths and those of their symlinks.
     given: BTreeMap<PathBuf, Bytes>,
-    /// The versions of those files when they were read.
-    versions: BTreeMap<PathBuf, Option<FileVersion>>,
+    /// Taken before they were read.
+    listing: Listing,
     /// The contents by their names in the program.
     seen: BTreeMap<Slot, Source>,
     /// The real paths of files and directories with several names, here or in the program.
@@ -46,7 +46,7 @@ pub(crate) struct Mounts {
     is_for_shader: bool,
     /// The files that another run has changed in the same way, which is said once.
     written_twice: RefCell<BTreeSet<PathBuf>>,
-    /// The real paths of the files in mounts that this process has written.
+    /// The real paths of the files and directories in mounts that this process has written.
     written: RefCell<BTreeSet<PathBuf>>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct NamedFile {
     path: PathBuf,
     /// The path as it was given.
     given_path: PathBuf,
-    version: Option<FileVersion>,
+    version: Option<Version>,
     rights: Option<Rights>,
 }
 
@@ -68,7 +68,7 @@ impl NamedFile {
         Ok(Self {
             name: inner_name(name)?,
             given_path: path.to_owned(),
-            version: FileVersion::of(&real),
+            version: Version::of(&real),
             rights: Rights::of(&real),
             path: real,
         })
@@ -81,19 +81,7 @@ struct Mount {
     /// The directory's path on this machine.
     path: PathBuf,
     access: Access,
-    /// Of the directory that was read.
-    inode: Option<u64>,
-}
-
-impl Mount {
-    /// Whether its path leads to another directory by now, or to none.
-    fn is_replaced(&self) -> bool {
-        self.path.metadata().ok().as_ref().and_then(inode_of) != self.inode
-    }
-}
-
-fn inode_of(metadata: &fs::Metadata) -> Option<u64> {
-    FileVersion::from_metadata(metadata).map(|it| it.inode)
+    real_path: Option<PathBuf>,
 }
 
 /// Parses the options `--dir` and `--dir-ro`.
@@ -121,7 +109,7 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
                 Ok(real) if path.components().as_path().is_symlink() => real,
                 _ => path.to_owned(),
             };
-            mounts.push(Mount { name, path, access, inode: inode_of(&metadata) });
+            mounts.push(Mount { name, real_path: path.canonicalize().ok(), path, access });
         }
     }
     mounts.sort_by_key(|mount| mount.name.len());
@@ -141,11 +129,13 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// Node gives its children sockets instead of pipes.
-pub(crate) fn is_stdin_a_pipe() -> bool {
-    #[cfg(unix)]
-    return fs::metadata("/dev/stdin")
-        .is_ok_and(|it| it.file_type().is_fifo() || it.file_type().is_socket());
-    #[cfg(not(unix))]
+#[cfg(unix)]
+fn is_pipe(path: &Path) -> bool {
+    path.metadata().is_ok_and(|it| it.file_type().is_fifo() || it.file_type().is_socket())
+}
+
+#[cfg(not(unix))]
+fn is_pipe(_: &Path) -> bool {
     false
 }
 
@@ -184,6 +174,7 @@ impl Mounts {
         files: &[String],
     ) -> Result<Request, Failure> {
         self.is_for_shader = request.program.engine == Engine::Gpu;
+        self.listing = self.list();
         let mut inputs = Inputs::new(request);
         for Mount { name, path, access, .. } in &self.dirs {
             inputs.add_directory(name, path, *access)?;
@@ -195,9 +186,6 @@ impl Mounts {
         }
         let complete = inputs.read(|path, found| {
             let bytes = Bytes::from(read_found(path, found)?);
-            if found.is_file() {
-                self.versions.insert(path.to_owned(), FileVersion::from_metadata(found));
-            }
             if self.given.insert(path.to_owned(), bytes.clone()).is_some() || has_hard_links(found)
             {
                 self.aliased.insert(path.to_owned());
@@ -336,20 +324,19 @@ impl Mounts {
         let written = answer.reply.written_files().map(|file| &file.path);
         for name in written.chain(&names.new_directories) {
             let Some((mount, relative)) = self.find_writable(name.as_str()) else { continue };
-            if mount.is_replaced() {
+            let Some(real) =
+                mount.path.canonicalize().ok().filter(|it| mount.real_path.as_ref() == Some(it))
+            else {
                 return Some(mount.path.clone());
-            }
-            let parent = mount.path.canonicalize().ok()?.join(relative).with_file_name("");
-            let first_inside = self.given.range(parent.clone()..).next();
-            if first_inside.is_some_and(|(it, _)| it.starts_with(&parent)) && !parent.exists() {
-                return Some(parent);
+            };
+            if let Some(parent) = self.listing.lost_parent(&real.join(relative)) {
+                return Some(parent.to_owned());
             }
         }
         names.moved_from.values().find_map(|name| {
             let (mount, relative) = self.find_writable(name.as_str())?;
             let (path, given) = (mount.path.join(relative), self.given_at(&mount.path, relative)?);
-            let is_own = path.canonicalize().is_ok_and(|it| self.written.borrow().contains(&it));
-            (!is_own && !write_back::has_content(&path, given)).then_some(path)
+            (!write_back::has_content(&path, given)).then_some(path)
         })
     }
 
@@ -359,11 +346,15 @@ impl Mounts {
         for NamedFile { name, path, .. } in self.files.iter().chain(own_files) {
             let older = dir.join(name);
             let is_written = || answer.reply.written_files().any(|it| it.path.as_str() == name);
+            let input = || match self.given.get(path) {
+                Some(given) => Some(given.clone()),
+                None if path.is_file() => fs::read(path).ok().map(Bytes::from),
+                None => None,
+            };
             if !self.is_for_shader
                 && older.is_file()
-                && path.is_file()
                 && !is_written()
-                && fs::read(path).is_ok_and(|input| !write_back::has_content(&older, &input))
+                && input().is_some_and(|input| !write_back::has_content(&older, &input))
             {
                 note!("evalmesh: {} is older: this run has no such output", shown(&older));
             }
@@ -395,6 +386,8 @@ impl Mounts {
             let path = shown(&path);
             note!("evalmesh: {path} has other names, of which the program had separate copies");
         }
+        let made = directories.iter().flat_map(|it| it.dir.join(it.name).canonicalize());
+        self.written.borrow_mut().extend(made);
         self.written.borrow_mut().extend(
             targets
                 .iter()
@@ -458,36 +451,35 @@ impl Mounts {
 
     /// A file that somebody else has added to a mount, changed or removed since that was read.
     fn changed_meanwhile(&self) -> Option<PathBuf> {
-        let written = self.written.borrow();
-        let roots = self.dirs.iter().flat_map(|it| it.path.canonicalize());
-        let entries = roots.flat_map(|root| {
-            WalkDir::new(root).into_iter().filter_entry(|it| it.file_name() != GIT).flatten()
+        let (written, later) = (self.written.borrow(), self.list());
+        let named = self.files.iter().filter(|it| {
+            let real = it.given_path.canonicalize().ok();
+            it.rights.is_some() && real.is_none_or(|real| Version::of(&real) != it.version)
         });
-        let files = entries.filter(|it| !it.file_type().is_dir()).map(DirEntry::into_path);
-        // A file keeps its times if the directory above it is moved here.
-        let added = files.filter(|path| {
-            if path.is_symlink() {
-                return self.has_changed(path);
-            }
-            let mut above = path.ancestors().take_while(|it| self.contains(it));
-            !self.versions.contains_key(path) && above.any(|it| self.has_changed(it))
-        });
-        let edited = self.versions.iter().filter(|(path, then)| FileVersion::of(path) != **then);
-        let relinked = self.files.iter().filter(|it| {
-            it.version.is_some() && it.given_path.canonicalize().is_ok_and(|real| real != it.path)
-        });
-        let replaced = self.dirs.iter().filter(|it| it.is_replaced()).map(|it| &it.path);
-        let others =
-            edited.map(|(path, _)| path).chain(relinked.map(|it| &it.given_path)).chain(replaced);
         let streams: Vec<_> =
             ["/dev/stdout", "/dev/stderr"].iter().flat_map(fs::canonicalize).collect();
-        added.chain(others.cloned()).find(|path| !written.contains(path) && !streams.contains(path))
+        let is_own = |path: &PathBuf| {
+            // A directory may have been made for a file.
+            let first_below = written.range(path.clone()..).next();
+            first_below.is_some_and(|it| it.starts_with(path)) || streams.contains(path)
+        };
+        let mut changed = self.listing.changes(&later).chain(named.map(|it| &it.path));
+        changed.find(|path| !is_own(path)).cloned()
+    }
+
+    fn list(&self) -> Listing {
+        Listing::of(self.dirs.iter().map(|it| it.path.as_path()))
+    }
+
+    /// Whether a `--file` or standard input comes from another process, which may change files too.
+    pub(crate) fn has_piped_input(&self) -> bool {
+        is_pipe(Path::new("/dev/stdin")) || self.files.iter().any(|it| is_pipe(&it.path))
     }
 
     /// Whether a file was written, or moved to this path, after the inputs were read.
     fn has_changed(&self, path: &Path) -> bool {
-        let (Some(started), Some(FileVersion { changed, .. })) =
-            (self.started, FileVersion::of(path))
+        let (Some(started), Some(changed)) =
+            (self.started, Version::of(path).and_then(|it| it.time))
         else {
             return false;
         };

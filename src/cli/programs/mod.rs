@@ -7,6 +7,7 @@ pub(super) mod gpu;
 #[cfg(feature = "wasm")]
 pub(super) mod inspect;
 pub(super) mod limits;
+mod listing;
 pub(super) mod live;
 pub(super) mod map;
 mod permissions;

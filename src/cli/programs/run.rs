@@ -224,7 +224,7 @@ fn run_program(args: &Args) -> Result<u8, Failure> {
     })?;
     let answer = conversion.apply(answer, args.printing.output_dir().is_some())?;
     args.printing.show(&answer, took, &mounts, !is_wasm, &args.node.data)?;
-    if files::is_stdin_a_pipe() {
+    if mounts.has_piped_input() {
         mounts.warn_of_later_changes();
     }
     Ok(exit::of_program(answer.reply.status))

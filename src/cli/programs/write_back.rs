@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tempfile::TempPath;
 
+use super::listing::Version;
 use super::permissions::{self, Rights, narrow};
 #[cfg(unix)]
 use super::permissions::{copy_owner_and_attributes, mode_for_group};
@@ -47,37 +48,7 @@ pub(super) enum Replaces<'a> {
     /// The program saw this content.
     Only(&'a [u8]),
     /// The program saw this version, whose content is not kept.
-    Version(FileVersion),
-}
-
-/// Differs once a file is written or replaced.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct FileVersion {
-    pub(super) inode: u64,
-    len: u64,
-    pub(super) changed: SystemTime,
-}
-
-impl FileVersion {
-    /// `None` if there is no such file. A symlink is not followed.
-    pub(super) fn of(path: &Path) -> Option<Self> {
-        Self::from_metadata(&path.symlink_metadata().ok()?)
-    }
-
-    pub(super) fn from_metadata(metadata: &fs::Metadata) -> Option<Self> {
-        // The ctime where there is one, since `mv` and `cp -p` keep the mtime.
-        #[cfg(unix)]
-        let (inode, changed) = {
-            use std::os::unix::fs::MetadataExt;
-
-            let seconds = metadata.ctime().try_into().ok()?;
-            let since_epoch = Duration::new(seconds, metadata.ctime_nsec().try_into().ok()?);
-            (metadata.ino(), SystemTime::UNIX_EPOCH + since_epoch)
-        };
-        #[cfg(not(unix))]
-        let (inode, changed) = (0, metadata.modified().ok()?);
-        Some(Self { inode, len: metadata.len(), changed })
-    }
+    Version(Version),
 }
 
 #[derive(Debug)]
@@ -234,7 +205,7 @@ impl Target<'_> {
             Replaces::Nothing => path.symlink_metadata().is_err(),
             Replaces::Only(given) => has_content(path, given),
             Replaces::Version(given) => {
-                path.canonicalize().is_ok_and(|real| FileVersion::of(&real) == Some(given))
+                path.canonicalize().is_ok_and(|real| Version::of(&real) == Some(given))
             }
         }
     }
@@ -250,8 +221,8 @@ impl Target<'_> {
         }
         // A symlink stands for its target, which may be in a private directory.
         let old = path.is_file().then(|| self.effective_permissions(path)).transpose()?;
-        // A moved file brings its mode, and may replace a symlink whose target is written too.
-        if !(self.moved_from.is_some() && self.may_replace(path))
+        // A moved file brings its mode, and the target of a symlink may be written too.
+        if !((self.moved_from.is_some() || path.is_symlink()) && self.may_replace(path))
             && old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
             && has_content(path, self.bytes())
         {

@@ -106,7 +106,7 @@ pub(crate) fn run(args: &MapArgs) -> Result<u8, Failure> {
         } else {
             let programs = program::Programs::new(args, words).await?;
             let result = run_all(args, listed, &programs).await;
-            if listed.is_none() || args.stdin.is_some() {
+            if listed.is_none() || args.stdin.is_some() || programs.mounts.has_piped_input() {
                 programs.mounts.warn_of_later_changes();
             }
             programs.close().await;
@@ -203,10 +203,8 @@ async fn run_all<R: Runner>(
             let is_read = bar.suspend(|| print(args, &input, job))?;
             let writes_files =
                 !args.run.dirs.is_empty() || args.run.printing.output_dir().is_some();
-            if !is_read && writes_files {
-                note!("evalmesh: the output is closed, so no job after {input:?} writes its files");
-            }
-            if !is_read || (args.halt && has_failed) {
+            // The files are wanted even if nobody reads the output, as after `| head`.
+            if (!is_read && !writes_files) || (args.halt && has_failed) {
                 break;
             }
         }
