@@ -310,3 +310,11 @@ pub(crate) fn inner_name(name: &str) -> Result<String, InputError> {
     }
     Ok(parts.join("/"))
 }
+
+/// The real paths of this process's mount points below a directory.
+#[cfg(unix)]
+pub(crate) fn mounts_below(directory: &Path) -> Vec<PathBuf> {
+    let Ok(real) = directory.canonicalize() else { return Vec::new() };
+    let points = crate::observe::mounts().into_keys();
+    points.filter(|point| point.starts_with(&real) && *point != real).collect()
+}

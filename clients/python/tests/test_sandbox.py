@@ -132,8 +132,8 @@ def test_a_program_is_no_input_that_makes_a_plain_tool_cached(node):
         return evalmesh.run(module, entry="exit").status
 
     with pytest.warns(evalmesh.CacheWarning, match="reads nothing"):
-        for _ in "ab":
-            plain(str(ENDINGS))
+        plain(str(ENDINGS))
+    plain(str(ENDINGS))
     assert len(ran) == 2
 
 
@@ -204,8 +204,8 @@ def test_a_tool_whose_program_runs_in_a_daemon_thread_is_not_cached(node):
         thread.join()
 
     with pytest.warns(evalmesh.CacheWarning, match="a daemon thread"):
-        for _ in "ab":
-            attempt(CRC.read_bytes())
+        attempt(CRC.read_bytes())
+    attempt(CRC.read_bytes())
     assert len(ran) == 2
 
 

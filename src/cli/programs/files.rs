@@ -271,8 +271,8 @@ impl Mounts {
             return Err(WriteError::Changed { path, written: 0 }.into_failure(answer.id));
         }
         // Any output may be a renamed `--file`, and only a request with mounts tells which.
-        let named = self.files.iter().chain(own_files).filter(|it| !it.name.is_empty());
-        let (of_files, none) = (named.filter_map(|it| it.rights).collect(), BTreeSet::new());
+        let inputs = self.files.iter().chain(own_files).filter(|it| !it.name.is_empty());
+        let (of_files, none) = (inputs.filter_map(|it| it.rights).collect(), BTreeSet::new());
         for file in answer.reply.written_files() {
             let name = file.path.as_str();
             let (dir, name, replaces) = match (self.find_writable(name), output_dir) {

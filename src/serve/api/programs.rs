@@ -305,20 +305,17 @@ fn check_same_file(path: &Path, inode: &str) -> Result<(), ApiError> {
 /// A client that sends inodes names all its mount points below `dirs`. Others hide its files here.
 #[cfg(unix)]
 fn check_same_mounts(asked: &Asked) -> Result<(), ApiError> {
-    let directories: Vec<_> = asked.dirs.values().flat_map(|it| it.canonicalize()).collect();
-    if directories.is_empty() || asked.inodes.is_empty() {
+    if asked.inodes.is_empty() {
         return Ok(());
     }
-    for point in crate::observe::mounts().into_keys() {
-        let is_below = directories.iter().any(|it| point.starts_with(it) && point != *it);
-        if is_below && !asked.inodes.contains_key(&point) {
-            return Err(ApiError::Invalid(format!(
-                "only the node has a mount at {}; give the content instead of the path",
-                point.display()
-            )));
-        }
+    let mut points = asked.dirs.values().flat_map(|it| crate::program_inputs::mounts_below(it));
+    match points.find(|point| !asked.inodes.contains_key(point)) {
+        Some(point) => Err(ApiError::Invalid(format!(
+            "only the node has a mount at {}; give the content instead of the path",
+            point.display()
+        ))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// The node's working directory is not the client's.
