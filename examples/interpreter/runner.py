@@ -73,8 +73,12 @@ class Library(importlib.abc.InspectLoader):
         self.packages = {str(path.parent): name for name, (path, _) in self.modules.items()
                          if path.stem == "__init__"}
 
-    def adopt_imported_packages(self) -> None:
-        """Makes those that the build has imported look for their modules here."""
+    def adopt_imported_modules(self) -> None:
+        """Makes the modules that the build has imported look for their code here."""
+        for name in self.modules.keys() & sys.modules.keys():
+            spec = sys.modules[name].__spec__
+            if spec and spec.name == name and isinstance(spec.loader, SourceFileLoader):
+                spec.loader = self
         for path, name in self.packages.items():
             if name in sys.modules:
                 vars(sys.modules[name])["__path__"][:] = [path]
@@ -189,6 +193,8 @@ def change_directory(path: Any) -> None:
 
 class Connection(_sqlite3.Connection):
     """Keeps SQLite from the C library's two positions, which would damage its files."""
+
+    __slots__ = ()
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
@@ -559,7 +565,7 @@ vars(_sqlite3)["Connection"] = Connection
 vars(time).update(process_time=time.monotonic, process_time_ns=time.monotonic_ns)
 for preloaded in PRELOADED:
     importlib.import_module(preloaded)
-library.adopt_imported_packages()
+library.adopt_imported_modules()
 sys.path_importer_cache.clear()
 # Compiled modules would be output files.
 sys.dont_write_bytecode = True

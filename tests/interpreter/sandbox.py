@@ -84,6 +84,7 @@ class Interpreter(unittest.TestCase):
             ["-c", "f = open('o', 'w'); f.write('abc'); f.seek(0); f.seek(0, 2); f.write('d')"],
             ["-c", "f = open('o', 'a'); f.write('abc'); f.seek(0); f.truncate(); f.write('d')"],
             ["-m", "statistics"],
+            ["-m", "tokenize", "a.json"],
             ["-c", "print('x' * (3 << 20)); open('b', 'wb', 0).write(bytes(3 << 20))"],
             ["-c", "f = open('b', 'a+'); f.write('12'); f.seek(0); print(f.read()); f.write('3')"],
             ["-c", ("f = open('b', 'w+b', 0); f.write(b'12345'); f.seek(0)\n"

@@ -144,7 +144,9 @@ impl FileSystem {
                 resolved.push('/');
             }
             resolved.push_str(part);
-            if part.len() > MAX_FILE_NAME_BYTES || resolved.len() > MAX_PATH {
+            // An input may have a longer name, and programs skip a directory that they cannot list.
+            let is_input = || self.abi >= WasmAbi::V3 && self.get(&resolved).is_some();
+            if (part.len() > MAX_FILE_NAME_BYTES && !is_input()) || resolved.len() > MAX_PATH {
                 return Err(Errno::Nametoolong);
             }
         }

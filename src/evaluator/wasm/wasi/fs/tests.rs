@@ -30,6 +30,16 @@ fn modified(fs: &mut FileSystem, path: &str) -> u64 {
 }
 
 #[test]
+fn only_an_input_has_a_long_name_and_nothing_has_a_backslash() {
+    let long = "x".repeat(300);
+    let mut fs = new(&[(&long, "")], &[]);
+    assert!(fs.resolve("", &long).is_ok());
+    assert_eq!(fs.resolve("", &long[1..]).err(), Some(Errno::Nametoolong));
+    assert!(fs.resolve("", "a\\b").is_ok());
+    assert!(matches!(fs.create("a\\b"), Err(HostError::Errno(Errno::Ilseq))));
+}
+
+#[test]
 fn what_a_program_frees_takes_no_memory_and_counts_no_more() {
     let mut fs = new(&[], &[]);
     let id = fs.create("a").unwrap();
