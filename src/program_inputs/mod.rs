@@ -91,6 +91,7 @@ impl Inputs {
     }
 
     pub(crate) fn add_file(&mut self, name: &str, path: &Path) -> Result<(), InputError> {
+        self.add_detours(name, path)?;
         let name = file_name(name)?;
         let metadata = fs::metadata(path).map_err(InputError::unreadable(path))?;
         self.add(Found { name, path: path.to_owned(), metadata, is_in_mount: false })
@@ -103,6 +104,7 @@ impl Inputs {
         path: &Path,
         access: Access,
     ) -> Result<(), InputError> {
+        self.add_detours(name, path)?;
         let name = inner_name(name)?;
         let root = path.canonicalize().map_err(InputError::unreadable(path))?;
         let entries = list(&root).map_err(InputError::unreadable(path))?;
@@ -112,6 +114,18 @@ impl Inputs {
         }
         self.add_entries(&name, entries, &mut vec![root])?;
         self.mounts.0.insert(name, access);
+        Ok(())
+    }
+
+    /// Adds `a` for the name `a/../b`, so that the program can open that as it was given.
+    fn add_detours(&mut self, name: &str, path: &Path) -> Result<(), InputError> {
+        let before_dots = Path::new(name).ancestors().filter(|it| it.ends_with(".."));
+        for left in before_dots.filter_map(Path::parent) {
+            let left = inner_name(&left.to_string_lossy())?;
+            if !left.is_empty() {
+                self.add_empty_directory(file_name(&left)?, path)?;
+            }
+        }
         Ok(())
     }
 

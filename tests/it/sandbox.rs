@@ -270,3 +270,42 @@ fn a_map_writes_all_files_although_its_output_is_closed() {
     assert!(home.command(&args).stdout(closed).output().unwrap().status.success());
     assert_eq!(content(&home, "o/3/d/a"), "before\n");
 }
+
+#[cfg(unix)]
+#[test]
+fn a_wasm_program_is_never_taken_for_a_native_command() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let home = home();
+    let tool = home.folder.path("d/tool");
+    fs::write(&tool, b"\0asm\x01\0\0\0\n: >marker\n").unwrap();
+    fs::set_permissions(&tool, fs::Permissions::from_mode(0o755)).unwrap();
+    for args in [&["map", "{}", ":::", "d/tool"][..], &["run", "tool"]] {
+        let done = home.command(args).env("PATH", home.folder.path("d")).output().unwrap();
+        let (_, told, code) = ended(&done);
+        assert!(code != 0 && told.contains("is a wasm program"), "{told}");
+    }
+    assert!(!fs::exists(home.folder.path("marker")).unwrap());
+}
+
+#[test]
+fn a_path_with_dots_can_be_opened_as_it_was_given() {
+    let crc = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/guests/crc32c.wasm");
+    let home = home();
+    fs::create_dir_all(home.folder.path("e/f")).unwrap();
+    for (option, path) in [("--file", "e/f/../../d/a"), ("--dir", "e/f/../../d")] {
+        let (_, told, code) = home.ran(&["run", option, path, crc, "e/f/../../d/a"]);
+        assert_eq!(code, 0, "{told}");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn a_link_whose_content_stays_is_kept() {
+    let home = home();
+    fs::write(home.folder.path("d/b"), "before\n").unwrap();
+    fs::remove_file(home.folder.path("d/a")).unwrap();
+    std::os::unix::fs::symlink("b", home.folder.path("d/a")).unwrap();
+    assert_eq!(home.ran(&["run", "--dir", "d", "--entry", "exit", ENDINGS]).2, 0);
+    assert!(fs::symlink_metadata(home.folder.path("d/a")).unwrap().is_symlink());
+}

@@ -78,10 +78,22 @@ impl NamedFile {
 struct Mount {
     /// The directory's path in the program. Empty for the program's root.
     name: String,
+    /// The same before it was normalized.
+    given_name: String,
     /// The directory's path on this machine.
     path: PathBuf,
     access: Access,
     real_path: Option<PathBuf>,
+}
+
+impl Mount {
+    /// Whether it contains the directory of another mount, under another name.
+    fn shows_elsewhere(&self, inner: &Self) -> bool {
+        let (Some(own), Some(other)) = (&self.real_path, &inner.real_path) else { return false };
+        other
+            .strip_prefix(own)
+            .is_ok_and(|below| Path::new(&self.name).join(below) != Path::new(&inner.name))
+    }
 }
 
 /// Parses the options `--dir` and `--dir-ro`.
@@ -90,8 +102,8 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
     let mut mounts = Vec::new();
     for (texts, access) in [(writable, Access::Writable), (read_only, Access::ReadOnly)] {
         for text in texts {
-            let (name, path) = split_mapping(text);
-            let name = inner_name(name)?;
+            let (given_name, path) = split_mapping(text);
+            let name = inner_name(given_name)?;
             let metadata = fs::metadata(path).map_err(|error| Failure::unreadable(path, &error))?;
             if !metadata.is_dir() {
                 let message = format!("{} is not a directory", path.display());
@@ -109,7 +121,13 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
                 Ok(real) if path.components().as_path().is_symlink() => real,
                 _ => path.to_owned(),
             };
-            mounts.push(Mount { name, real_path: path.canonicalize().ok(), path, access });
+            mounts.push(Mount {
+                name,
+                given_name: given_name.to_owned(),
+                real_path: path.canonicalize().ok(),
+                path,
+                access,
+            });
         }
     }
     mounts.sort_by_key(|mount| mount.name.len());
@@ -176,8 +194,8 @@ impl Mounts {
         self.is_for_shader = request.program.engine == Engine::Gpu;
         self.listing = self.list();
         let mut inputs = Inputs::new(request);
-        for Mount { name, path, access, .. } in &self.dirs {
-            inputs.add_directory(name, path, *access)?;
+        for Mount { given_name, path, access, .. } in &self.dirs {
+            inputs.add_directory(given_name, path, *access)?;
         }
         for (name, path) in files.iter().map(|file| split_mapping(file)) {
             let file = NamedFile::new(name, path)?;
@@ -198,6 +216,12 @@ impl Mounts {
                 self.given.insert(link, bytes);
             }
         }
+        let twice: Vec<_> = self
+            .dirs
+            .iter()
+            .filter(|inner| self.dirs.iter().any(|it| it.shows_elsewhere(inner)))
+            .collect();
+        self.aliased.extend(twice.iter().filter_map(|it| it.real_path.clone()));
         for warning in &complete.warnings {
             note!("evalmesh: {}", printable(warning));
         }
@@ -226,9 +250,13 @@ impl Mounts {
             .iter()
             .enumerate()
             .filter_map(|(index, mount)| Some((index, (mount, relative(mount)?))));
-        // Of merged directories, the last one that has the file. A new file goes to the first.
+        // Of merged directories, the last one that has the file. A new file goes to the first of
+        // those that have most of the directories above it.
         let found = found.rev().max_by_key(|(index, (mount, name))| {
-            (mount.name.len(), self.given_at(&mount.path, name).map(|_| *index))
+            let is_merged = self.dirs.iter().filter(|it| it.name == mount.name).count() > 1;
+            let above = Path::new(name).ancestors().skip(1);
+            let depth = is_merged.then(|| above.filter(|it| mount.path.join(it).is_dir()).count());
+            (mount.name.len(), self.given_at(&mount.path, name).map(|_| *index), depth)
         });
         found.map(|(_, it)| it)
     }
@@ -305,7 +333,7 @@ impl Mounts {
             targets.push(Target { moved_from: self.origin(&target, &names, own_files), ..target });
         }
         let directories = self.new_directories(&names)?;
-        self.write_targets(&directories, &targets)
+        self.write_targets(&directories, &targets, own_files)
             .map_err(|error| error.into_failure(answer.id))?;
         if let Some(dir) = output_dir.filter(|_| !has_trapped) {
             self.warn_of_older_outputs(dir, answer, own_files);
@@ -366,6 +394,7 @@ impl Mounts {
         &self,
         directories: &[NewDirectory<'_>],
         targets: &[Target<'_>],
+        own_files: &[NamedFile],
     ) -> Result<(), WriteError> {
         let real = |target: &Target<'_>| target.path().canonicalize().ok();
         let is_aliased = |path: &PathBuf| {
@@ -375,7 +404,14 @@ impl Mounts {
                 || path.metadata().is_ok_and(|it| has_hard_links(&it))
                 || (!self.aliased.is_empty() && real.any(|it| self.aliased.contains(&it)))
         };
-        let aliased: Vec<_> = targets.iter().map(Target::path).filter(is_aliased).collect();
+        let is_also_named = |target: &Target<'_>| {
+            let mut others = own_files
+                .iter()
+                .filter(|it| !it.name.is_empty() && it.name != target.file.path.as_str());
+            others.any(|it| real(target).as_ref() == Some(&it.path))
+        };
+        let aliased = targets.iter().filter(|it| is_aliased(&it.path()) || is_also_named(it));
+        let aliased: Vec<_> = aliased.map(Target::path).collect();
         for path in write_back::write_all(directories, targets)? {
             if self.written_twice.borrow_mut().insert(path.clone()) {
                 let path = shown(&path);

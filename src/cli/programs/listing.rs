@@ -29,7 +29,7 @@ impl Listing {
             walk.flatten().take(MAX_ENTRIES)
         });
         let versions = entries.filter_map(|entry| {
-            let version = Version::from_metadata(&entry.metadata().ok()?);
+            let version = Version::from_metadata(entry.path(), &entry.metadata().ok()?);
             Some((entry.into_path(), version))
         });
         Self(versions.collect())
@@ -53,19 +53,35 @@ impl Listing {
 impl Version {
     /// `None` if there is no such file. A symlink is not followed.
     pub(super) fn of(path: &Path) -> Option<Self> {
-        Some(Self::from_metadata(&path.symlink_metadata().ok()?))
+        Some(Self::from_metadata(path, &path.symlink_metadata().ok()?))
     }
 
-    fn from_metadata(metadata: &Metadata) -> Self {
+    fn from_metadata(path: &Path, metadata: &Metadata) -> Self {
         #[cfg(unix)]
         let inode = std::os::unix::fs::MetadataExt::ino(metadata);
         #[cfg(not(unix))]
         let inode = 0;
         if metadata.is_dir() {
-            return Self { inode, len: 0, time: metadata.created().ok() };
+            return Self {
+                inode,
+                len: 0,
+                time: metadata.created().ok().filter(|_| !is_on_overlay(path)),
+            };
         }
         Self { inode, len: metadata.len(), time: time_of_change(metadata) }
     }
+}
+
+/// There the first write below a directory creates it anew, in the upper layer.
+#[cfg(target_os = "linux")]
+fn is_on_overlay(path: &Path) -> bool {
+    rustix::fs::statfs(path)
+        .is_ok_and(|it| i128::from(it.f_type) == libc::OVERLAYFS_SUPER_MAGIC.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_on_overlay(_: &Path) -> bool {
+    false
 }
 
 /// The ctime, since `mv` and `cp -p` keep the mtime.

@@ -35,6 +35,13 @@ impl Rights {
     }
 }
 
+/// The mode to create a file with, before its group is known.
+#[cfg(unix)]
+pub(super) fn widest_mode(limits: &BTreeSet<Rights>) -> u32 {
+    let readable = limits.iter().fold(0o044, |all, it| all & it.mode);
+    0o600 | readable | readable >> 1
+}
+
 /// The permissions that a file was created with, less what one of `limits` denies to others.
 #[cfg(unix)]
 pub(super) fn of_new_file(created: &fs::Metadata, limits: &BTreeSet<Rights>) -> fs::Permissions {

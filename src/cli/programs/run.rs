@@ -271,17 +271,41 @@ pub(crate) fn is_native_command(program: &Path) -> bool {
     let is_program_extension = |extension: &OsStr| {
         ["toml", "wasm", "wgsl"].iter().any(|known| extension.eq_ignore_ascii_case(known))
     };
-    let has_wasm_magic = || {
-        let mut magic = [0; 4];
-        let file = File::open(program);
-        file.and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == WASM_MAGIC
+    !program.extension().is_some_and(is_program_extension) && !has_wasm_magic(program)
+}
+
+fn has_wasm_magic(path: &Path) -> bool {
+    let mut magic = [0; 4];
+    let file = File::open(path);
+    file.and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == WASM_MAGIC
+}
+
+/// The system hands a file that it cannot execute to the shell, which would run the text in a wasm
+/// program outside of the sandbox.
+#[cfg(unix)]
+fn refuse_wasm(command: &Path) -> Result<(), Failure> {
+    let is_executable = |path: &std::path::PathBuf| {
+        path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
     };
-    !program.extension().is_some_and(is_program_extension) && !has_wasm_magic()
+    let found = if command.components().count() > 1 {
+        Some(command.to_owned()).filter(|it| it.is_file())
+    } else {
+        let search_path = std::env::var_os("PATH").unwrap_or_default();
+        std::env::split_paths(&search_path).map(|it| it.join(command)).find(is_executable)
+    };
+    let Some(path) = found.filter(|it| has_wasm_magic(it)) else { return Ok(()) };
+    let message = format!("{} is a wasm program, and not a native command", path.display());
+    Err(Failure::new(
+        exit::USAGE,
+        message,
+        "give its path to `evalmesh run` or `map`, without placeholders",
+    ))
 }
 
 /// Runs a native command, or replays its cached answer. It may be a `job` of `evalmesh map`.
 #[cfg(unix)]
 pub(crate) fn run_native(args: &Args, job: Option<&JobArgs>) -> Result<u8, Failure> {
+    refuse_wasm(Path::new(&args.command[0]))?;
     args.refuse_program_options(job.is_some())?;
     let policy = match (args.fresh, args.cached_only) {
         (true, _) => Policy::WriteOnly,

@@ -142,7 +142,7 @@ fn stage_and_rename(
     for target in targets {
         let failed = |error| WriteError::Failed(target.path(), error);
         let path = make_parents(target.dir, Path::new(target.name), made).map_err(failed)?;
-        let Some(temporary) = target.stage(&path).map_err(failed)? else {
+        let Some(temporary) = target.stage(&path, targets).map_err(failed)? else {
             if !target.may_replace(&path) {
                 written_twice.push(target.path());
             }
@@ -176,16 +176,18 @@ fn lock_directories(targets: &[Target<'_>]) -> Vec<File> {
     const PAUSE: Duration = Duration::from_millis(2);
     const MAX_PAUSES: u32 = 1000;
     let guarded = targets.iter().filter(|it| !matches!(it.replaces, Replaces::Anything));
-    let paths: BTreeSet<_> = guarded.filter_map(|it| it.dir.canonicalize().ok()).collect();
-    let directories: Vec<_> = paths.iter().flat_map(File::open).collect();
-    let mut pauses = 0;
-    for directory in &directories {
-        while matches!(directory.try_lock(), Err(fs::TryLockError::WouldBlock))
-            && pauses < MAX_PAUSES
-        {
+    let roots: BTreeSet<_> = guarded.filter_map(|it| it.dir.canonicalize().ok()).collect();
+    // Shared locks above them exclude a run that writes to an outer directory.
+    let paths: BTreeSet<_> = roots.iter().flat_map(|it| it.ancestors()).collect();
+    let (mut directories, mut pauses) = (Vec::new(), 0);
+    for path in paths {
+        let Ok(directory) = File::open(path) else { continue };
+        let lock = if roots.contains(path) { File::try_lock } else { File::try_lock_shared };
+        while matches!(lock(&directory), Err(fs::TryLockError::WouldBlock)) && pauses < MAX_PAUSES {
             std::thread::sleep(PAUSE);
             pauses += 1;
         }
+        directories.push(directory);
     }
     directories
 }
@@ -211,7 +213,7 @@ impl Target<'_> {
     }
 
     /// Writes the content beside `path`. `None` if the file has it already, and so keeps its time.
-    fn stage(&self, path: &Path) -> io::Result<Option<TempPath>> {
+    fn stage(&self, path: &Path, all: &[Self]) -> io::Result<Option<TempPath>> {
         match path.symlink_metadata() {
             Ok(found) if found.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),
             Ok(found) if !found.is_file() && !found.is_symlink() => {
@@ -221,8 +223,9 @@ impl Target<'_> {
         }
         // A symlink stands for its target, which may be in a private directory.
         let old = path.is_file().then(|| self.effective_permissions(path)).transpose()?;
-        // A moved file brings its mode, and the target of a symlink may be written too.
-        if !((self.moved_from.is_some() || path.is_symlink()) && self.may_replace(path))
+        // A moved file brings its mode.
+        if !((self.moved_from.is_some() || self.loses_its_target(path, all))
+            && self.may_replace(path))
             && old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
             && has_content(path, self.bytes())
         {
@@ -239,10 +242,22 @@ impl Target<'_> {
                 return Err(io::Error::other("another process has it open for writing"));
             }
         }
+        let mut options = File::options();
+        options.write(true).create_new(true);
+        // Whoever opens it before its mode is set could read what is written later.
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(
+            &mut options,
+            if old.is_some() || self.moved_from.is_some() {
+                0o600
+            } else {
+                permissions::widest_mode(self.limits)
+            },
+        );
         // The file's own name is left out, since it may be as long as a name can be.
         let mut temporary = tempfile::Builder::new()
             .prefix(STAGED_PREFIX)
-            .make_in(path.with_file_name(""), |path| File::create_new(path))?;
+            .make_in(path.with_file_name(""), |path| options.open(path))?;
         let file = temporary.as_file_mut();
         #[cfg(unix)]
         if let Some(original) = self.moved_from.as_deref().or(old.is_some().then_some(path)) {
@@ -255,6 +270,13 @@ impl Target<'_> {
         file.set_permissions(self.permissions(permissions))?;
         file.write_all(self.bytes())?;
         Ok(Some(temporary.into_temp_path()))
+    }
+
+    /// Whether `path` is a symlink to a file that gets other bytes.
+    fn loses_its_target(&self, path: &Path, all: &[Self]) -> bool {
+        let is_its_target =
+            |other: &Self| other.path().canonicalize().ok() == path.canonicalize().ok();
+        path.is_symlink() && all.iter().any(|it| it.bytes() != self.bytes() && is_its_target(it))
     }
 
     /// The mode of the renamed file, else of the replaced one. Others gain access to neither.
