@@ -17,7 +17,7 @@ import { absolute } from "./paths.js";
 import type { Input, Output, ProgramOptions } from "./programs.js";
 import { beginWait, listOf, map, noteError, noteProgram, run } from "./programs.js";
 import { plainOptions, snapshotOptions } from "./programs.js";
-import { running } from "./variants.js";
+import { caller } from "./variants.js";
 
 const START_MILLIS = 60_000;
 /** Subclasses come first. */
@@ -72,14 +72,14 @@ function ask(job: Job): unknown[] {
   if (isAsking) stopWorker();
   const { port, state } = (link ??= startWorker());
   Atomics.store(state, 0, SENT);
-  const ofTool = { accept: running()?.accept, claim: running()?.claimForRequest() };
+  const ofTool = { accept: caller()?.accept, claim: caller()?.claimForRequest() };
   isAsking = true;
   port.postMessage({ ...job, module, options: { ...located, ...ofTool } });
   if (Atomics.wait(state, 0, SENT, START_MILLIS) === "timed-out") {
     stopWorker();
     throw new EvalmeshError("unavailable", "the worker thread did not start; use `run` or `map`");
   }
-  const endWait = beginWait(running(), module);
+  const endWait = beginWait(caller(), module);
   while (Atomics.load(state, 0) !== ANSWERED) Atomics.wait(state, 0, TAKEN);
   endWait();
   const reply = receiveMessageOnPort(port)?.message as Packed[] | Packed;

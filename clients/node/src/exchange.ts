@@ -4,6 +4,7 @@
  * Invariant: once the function has run, its caller gets the result, whatever becomes of the node.
  */
 
+import { isAbsolute } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { types } from "node:util";
 
@@ -30,7 +31,7 @@ import {
   warnOfFormer,
 } from "./nested.js";
 import { type Address, type Body, type Event, type Response, post, postTo } from "./node.js";
-import { absolute, isUnreadable, workingDirectory } from "./paths.js";
+import { isUnreadable, workingDirectory } from "./paths.js";
 import { Pauses, now } from "./pauses.js";
 import { withPermit } from "./permits.js";
 import { Question } from "./question.js";
@@ -188,9 +189,8 @@ export class Exchange {
     this.pauses.stop();
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
     if (this.#parent) this.#parent.#openChildren.delete(this);
-    if (this.#parent && this.#parent.#cwd !== this.#cwd) {
-      // Its lookup would hash another file.
-      this.#parent.#isVolatile ||= [...this.#tool.variables].some(isRelativeModule);
+    if (this.#parent && [...this.#tool.variables].some(isRelativeModule)) {
+      this.#parent.#noteRelativeModule(this.#cwd);
     }
     this.setAwaited(false);
     this.#parent?.timing.noteCall(this.answer?.origin, now() - this.#started);
@@ -656,11 +656,24 @@ export class Exchange {
   }
 
   noteModule(path: string): void {
+    if (!isAbsolute(path)) this.#noteRelativeModule(workingDirectory());
     if (!this.isMemoised) return;
-    const found = workingDirectory() === this.#cwd ? path : absolute(path);
     // The node may be another user, who can read it.
-    if (isUnreadable(found)) this.noteVolatile();
-    for (const name of ofModule(found, this.#tool)) this.#trackOwn(name);
+    if (isUnreadable(path)) this.noteVolatile();
+    for (const name of ofModule(path, this.#tool)) this.#trackOwn(name);
+  }
+
+  /** The lookup of a run that began in another directory would hash another file. */
+  #noteRelativeModule(directory: string | undefined): void {
+    if (this.#parent) this.#parent.#noteRelativeModule(directory);
+    if (this.#cwd === directory || !this.isMemoised || this.isClosed) return;
+    this.noteVolatile();
+    const why = "it changes its directory and runs a module by a relative path";
+    warnOnce(`this result of \`${this.#tool.name}\` is not cached, because ${why}`);
+  }
+
+  get nearestOpen(): Run | undefined {
+    return this.isClosed ? this.#parent?.nearestOpen : this;
   }
 
   /** The node has read them later than this side. It records nothing if a value differs. */

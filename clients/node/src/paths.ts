@@ -6,7 +6,7 @@ import { realpathSync, statSync } from "node:fs";
 import { isAbsolute, join, resolve, sep } from "node:path";
 
 import { EvalmeshError, warnOnce } from "./errors.js";
-import { running } from "./variants.js";
+import { caller } from "./variants.js";
 
 const MOUNTS = "/proc/self/mounts";
 
@@ -89,7 +89,7 @@ export function noteUntracked(): void {
 }
 
 export function noteUncached(reason: string): void {
-  const run = running();
+  const run = caller();
   if (!run?.isMemoised) return;
   run.noteVolatile();
   warnOnce(`a tool is not cached if it ${reason}`);

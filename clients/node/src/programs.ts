@@ -15,7 +15,7 @@ import { type Response, post } from "./node.js";
 import { absolute, inodes, noteUntracked } from "./paths.js";
 import { noteOutcome } from "./strays.js";
 import { noteOwnPromise } from "./timeouts.js";
-import { type Run, running, spoilOtherCopies } from "./variants.js";
+import { type Run, caller, spoilOtherCopies } from "./variants.js";
 
 
 /** One input of `map`. Its arguments and files are added to the common ones. */
@@ -157,7 +157,7 @@ async function* outcomes(
 
 /** The events of a program up to and including `end`, apart from warnings and errors. */
 export async function* events(path: string, request: object): AsyncGenerator<Event, void> {
-  const tool = running();
+  const tool = caller();
   // The worker of a blocking call has no tool, and gets these two among the options.
   const { claim = tool?.claimForRequest(), ...fields } = request as { claim?: string };
   const target = claim ? `${path}?claim=${claim}` : path;
@@ -222,7 +222,7 @@ async function start(path: string, request: object): Promise<Response> {
 
 /** An error is not cached, so neither is a tool that catches it. */
 export function noteError(): void {
-  const tool = running();
+  const tool = caller();
   if (tool?.isMemoised) tool.noteVolatile();
 }
 
@@ -263,7 +263,7 @@ export function snapshotOptions(options: ProgramOptions): ProgramOptions {
 export function noteProgram(module: unknown, options: ProgramOptions, inputs: Input[] = []): void {
   const paths = [...Object.values(options.dirs ?? {}), ...[options, ...inputs].flatMap(pathsOf)];
   if (paths.length > 0) noteUntracked();
-  if (typeof module === "string") running()?.noteModule(module);
+  if (typeof module === "string") caller()?.noteModule(module);
 }
 
 function pathsOf({ files = {} }: Input): string[] {

@@ -27,6 +27,8 @@ export interface Run {
   readonly isMemoised: boolean;
   readonly timing: Timing;
   readonly strays: Strays;
+  /** Itself, or after its end the next open run around it. */
+  readonly nearestOpen: Run | undefined;
   /** Its own `accept`, or else that of its caller. */
   readonly accept: string | undefined;
   /** What a model call or a program sends, so that the node notes whose answer it gets. */
@@ -73,6 +75,11 @@ export function spoilOtherCopies(): boolean {
 export function running(): Run | undefined {
   const run = current.getStore();
   return run?.isClosed ? undefined : run;
+}
+
+/** The run in which a program is nested. Work that outlives its run belongs to an outer one. */
+export function caller(): Run | undefined {
+  return current.getStore()?.nearestOpen;
 }
 
 /** The run to which a tool belongs that is made now. */

@@ -387,11 +387,20 @@ def test_an_axis_that_the_shader_does_not_read_needs_groups():
     [
         "for (; k > 33; k += 4) { n++; if n >= 4 { break; } }",
         "loop { if k <= 33 { break; } continuing { n++; k += 4; break if n >= 4; } }",
+        """loop { y = n + x; switch n { case 4 { return; } default {} }
+            switch i32(k > 33) { case 0 { return; } default {} } n++; k += 4; }""",
     ],
 )
 def test_a_portable_loop_ends_when_its_counter_wraps_around(loop):
     text = shader("u32", "u32", f"var n = 0u; var k = 0xffffffffu; {loop} y = n + x;", size="1")
     assert evalmesh.gpu(text, {"x": 0}, grid=1, device_class="portable")["y"] == 1
+
+
+def test_a_single_number_is_neither_a_grid_nor_a_shape():
+    text = shader("u32", "array<u32>", "y[id.x] = x;")
+    for shape, grid in [(99, "x"), ("x", 99)]:
+        with pytest.raises(evalmesh.Error, match="a single number"):
+            evalmesh.gpu(text, {"x": 99}, {"y": shape}, grid=grid)
 
 
 def test_equal_strides_of_unrelated_factors_need_a_grid():

@@ -137,6 +137,7 @@ def test_a_program_is_no_input_that_makes_a_plain_tool_cached(node):
     assert len(ran) == 2
 
 
+@pytest.mark.filterwarnings("ignore:.*it changes its directory")
 @pytest.mark.parametrize("is_nested", [False, True])
 def test_a_tool_that_changes_its_directory_follows_the_module_there(node, is_nested):
     @evalmesh.tool(pure=True, version=1)

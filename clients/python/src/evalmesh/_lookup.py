@@ -157,11 +157,8 @@ class Lookup:
             self.is_closed = True
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True
-        if self._parent and self._parent._cwd != self._cwd:
-            # Its lookup would hash another file.
-            self._parent._is_volatile |= any(
-                map(_inputs.is_relative_module, [*self.tool.variables])
-            )
+        if self._parent and any(map(_inputs.is_relative_module, [*self.tool.variables])):
+            self._parent._note_relative_module(self._cwd)
         if self._parent and self._parent.is_memoised and self._made:
             self._parent._calls.append(self._made)
             for name in self._made.changed_since(self._parent._made):
@@ -491,15 +488,26 @@ class Lookup:
 
     def note_module(self, path: str) -> None:
         """The function runs the wasm module at this path."""
-        if _inputs.working_directory() != self._cwd:
-            path = os.path.join(os.getcwd(), path)
+        if not os.path.isabs(path):
+            self._note_relative_module(_inputs.working_directory())
         # The node may be another user, who can read it.
         if _inputs.is_unreadable(path):
+            self.note_volatile()
+        # Only its own process knows whether the function reads anything else.
+        if self.process != os.getpid() and self.request["class"] == "tracked":
             self.note_volatile()
         finish(self._track_variable(_inputs.MODULE + path, blocking=True))
         if os.path.isabs(path):
             # In another checkout, the same code may arrive at another path.
             finish(self._track_variable(_inputs.CHECKOUT + self.tool.name, blocking=True))
+
+    def _note_relative_module(self, directory: str | None) -> None:
+        """The lookup of a run that began in another directory would hash another file."""
+        for run in self.stack():
+            if run._cwd != directory and run.is_memoised and not run.is_closed:
+                run.note_volatile()
+                why = "it changes its directory and runs a module by a relative path"
+                warn_once(f"the result of `{run.tool.name}` is not cached, because {why}")
 
     async def _tell(self, what: str, body: dict[str, Any], blocking: bool) -> Any:
         """Sends a request for the claim. Returns `None` if there is no claim any more."""

@@ -36,7 +36,7 @@ def variable(name: str, tool: Definition, is_taped: bool) -> str | None:
     if name.startswith(_inputs.CHECKOUT):
         owner = name.removeprefix(_inputs.CHECKOUT)
         owners = [tool] if owner == tool.name else _variants.visible(owner, None)
-        return to_json(sorted({it.identity.home.root or os.getcwd() for it in owners}))
+        return to_json(sorted({it.identity.home.place() for it in owners}))
     if not name.startswith(TOOL_PREFIX):
         return _inputs.value(name, is_taped)
     variants = _variants.visible(name.removeprefix(TOOL_PREFIX), tool.variant)

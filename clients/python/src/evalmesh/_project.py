@@ -37,6 +37,14 @@ class Home:
         """A worker may not have the files."""
         return {**vars(self), "_name": self.name(is_taped=False)}
 
+    def place(self) -> str:
+        """Differs between copies of the code that may arrive at other absolute paths."""
+        if self.root:
+            return self.root
+        # Two environments may have a package whose code is the same, and whose files are not.
+        installation = [os.path.dirname(self._file)] if is_installed(self._file) else []
+        return os.pathsep.join([os.getcwd(), *installation])
+
     def name(self, is_taped: bool) -> str:
         """The same in all clones and worktrees of a project, and different in others."""
         if is_taped:

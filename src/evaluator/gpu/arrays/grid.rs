@@ -86,6 +86,10 @@ fn of_named(
     array: &Bound<'_>,
     bound: &[Bound<'_>],
 ) -> Result<Vec<usize>, Refusal> {
+    if array.elements.is_empty() && !array.variable.lacks_elements() {
+        let why = "it is a single number, and no array: give the `grid` its value";
+        return Err(array.variable.refuse(&array.variable.name, why));
+    }
     let grid = covering(entry, array)?;
     let mut unread = grid.iter().zip(entry.workgroup_size).skip(entry.read_dimensions);
     if !entry.uses_whole_id && unread.any(|(len, size)| *len > size as usize) {

@@ -288,6 +288,11 @@ fn output_elements(
             if other.variable.lacks_elements() && !variable.lacks_elements() {
                 return refuse(&format!("`{name}` is a structure of a fixed size: give a shape"));
             }
+            if other.elements.is_empty() && variable.is_array && matches!(extent, Extent::Like(_)) {
+                return refuse(&format!(
+                    "`{name}` is a single number: give its value as the shape"
+                ));
+            }
             let elements = other.elements.clone();
             if matches!(extent, Extent::SameSize(_))
                 && variable.buffer_len(&elements)? != other.variable.buffer_len(&elements)?

@@ -5,8 +5,8 @@
 //! no compiler can know. That costs the unrolling of these loops.
 
 use naga::{
-    Arena, BinaryOperator, Block, Expression, GlobalVariable, Handle, Literal, Module, Range, Span,
-    Statement,
+    Arena, BinaryOperator, Block, Expression, GlobalVariable, Handle, Literal, Module, Range,
+    ScalarKind, Span, Statement, SwitchValue,
 };
 
 use super::operands;
@@ -34,12 +34,20 @@ impl Hider<'_> {
                 Statement::Block(inner) => self.block(inner, hides),
                 Statement::If { condition, accept, reject } => {
                     if hides && count_exits(accept) + count_exits(reject) > 0 {
-                        *condition = self.opaque(*condition, block);
+                        *condition = self.opaque(*condition, None, block);
                     }
                     self.block(accept, hides);
                     self.block(reject, hides);
                 }
-                Statement::Switch { cases, .. } => {
+                Statement::Switch { selector, cases } => {
+                    let kind = cases.iter().find_map(|case| match case.value {
+                        SwitchValue::I32(_) => Some(ScalarKind::Sint),
+                        SwitchValue::U32(_) => Some(ScalarKind::Uint),
+                        SwitchValue::Default => None,
+                    });
+                    if hides && kind.is_some() && cases.iter().any(|it| count_exits(&it.body) > 0) {
+                        *selector = self.opaque(*selector, kind, block);
+                    }
                     for case in cases {
                         self.block(&mut case.body, hides);
                     }
@@ -50,7 +58,7 @@ impl Hider<'_> {
                     self.block(body, hides);
                     self.block(continuing, hides);
                     if hides && let Some(condition) = break_if {
-                        *condition = self.opaque(*condition, continuing);
+                        *condition = self.opaque(*condition, None, continuing);
                     }
                 }
                 _ => {}
@@ -59,16 +67,27 @@ impl Hider<'_> {
         }
     }
 
-    /// Adds `condition != (steps_left == NEVER)` to a block.
-    fn opaque(&mut self, condition: Handle<Expression>, block: &mut Block) -> Handle<Expression> {
+    /// Adds `value ^ (steps_left == NEVER)` to a block. The value is an `integer` or a boolean.
+    fn opaque(
+        &mut self,
+        value: Handle<Expression>,
+        integer: Option<ScalarKind>,
+        block: &mut Block,
+    ) -> Handle<Expression> {
         const NEVER: u32 = 2 * MAX_STEPS;
         let mut append = |expression| self.expressions.append(expression, Span::UNDEFINED);
         let pointer = append(Expression::GlobalVariable(self.steps_left));
         let right = append(Expression::Literal(Literal::U32(NEVER)));
         let left = append(Expression::Load { pointer });
         let never = append(Expression::Binary { op: BinaryOperator::Equal, left, right });
-        let op = BinaryOperator::NotEqual;
-        let opaque = append(Expression::Binary { op, left: condition, right: never });
+        let (op, right) = match integer {
+            Some(kind) => (
+                BinaryOperator::ExclusiveOr,
+                append(Expression::As { expr: never, kind, convert: Some(4) }),
+            ),
+            None => (BinaryOperator::NotEqual, never),
+        };
+        let opaque = append(Expression::Binary { op, left: value, right });
         block.push(Statement::Emit(Range::new_from_bounds(left, opaque)), Span::UNDEFINED);
         opaque
     }
