@@ -43,10 +43,13 @@ USAGE = "usage: python.wasm [-c CODE | -m MODULE | FILE | -] [ARGUMENT]..."
 LEFT_OUT = {"ensurepip", "idlelib", "site-packages", "test", "tkinter", "turtledemo", "venv"}
 # Importing these costs a run nothing.
 PRELOADED = ("collections", "csv", "dataclasses", "datetime", "json", "re", "statistics", "typing")
+# The runner has set something in these, so they are not imported again.
+WITH_STATE = {"_py_warnings", "importlib", "linecache", "warnings"}
 BUFFERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 C_CHDIR, C_OPEN, C_SEEK, C_WRITE = os.chdir, io.open, os.lseek, os.write
 C_CONNECT, C_FSTAT, C_OPEN_DESCRIPTOR = _sqlite3.connect, os.fstat, os.open
 C_GETCWD, C_URANDOM, C_WRITE_AT = os.getcwd, os.urandom, os.pwrite
+all_objects, normal_path = gc.get_objects, os.path.normpath
 MONITORING = vars(sys)["monitoring"]
 # The descriptors that were opened for appending, each with the inode of its file.
 APPENDING: dict[int, int] = {}
@@ -78,7 +81,7 @@ class Library(importlib.abc.InspectLoader):
         for name in self.modules.keys() & sys.modules.keys():
             spec = sys.modules[name].__spec__
             if spec and spec.name == name and isinstance(spec.loader, SourceFileLoader):
-                spec.loader = self
+                spec.loader = sys.modules[name].__loader__ = self
         for path, name in self.packages.items():
             if name in sys.modules:
                 vars(sys.modules[name])["__path__"][:] = [path]
@@ -110,6 +113,9 @@ class Library(importlib.abc.InspectLoader):
         _, code = self.modules[name]
         return marshal.loads(zlib.decompress(code))
 
+    def get_data(self, path: str) -> bytes:
+        raise FileNotFoundError(f"the library has no files: {path}")
+
     def get_source(self, name: str) -> None:
         return None
 
@@ -140,6 +146,9 @@ def open_descriptor(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | N
     # In WASI, `O_RDWR` includes `O_WRONLY`.
     if flags & os.O_APPEND and flags & os.O_WRONLY:
         APPENDING[fd] = C_FSTAT(fd).st_ino
+        # The standard streams write without `write_all`.
+        if fd in (1, 2):
+            seek(fd, 0, os.SEEK_END)
     return fd
 
 
@@ -180,15 +189,19 @@ def write_at(fd: int, data: Any, offset: int) -> int:
 
 def open_file(file: Any, mode: str = "r", buffering: int = -1, *rest: Any, **named: Any) -> Any:
     """An `open` that uses our `FileIO`."""
-    # The two word their errors for a wrong mode differently.
-    is_valid = sum(map(mode.count, "rwxa")) == 1
+    # The two word their errors for a wrong mode differently, and only C checks the other arguments
+    # before it truncates the file.
+    texts = [*rest[:3], *map(named.get, ("encoding", "errors", "newline"))]
+    is_valid = (sum(map(mode.count, "rwxa")) == 1
+                and all(it is None or (isinstance(it, str) and "\0" not in it) for it in texts)
+                and not (isinstance(buffering, int) and abs(buffering) >= 1 << 31))
     return (python_io["open"] if is_valid else C_OPEN)(file, mode, buffering, *rest, **named)
 
 
 def change_directory(path: Any) -> None:
     """The C library keeps `..` and a last `/` in the name of the working directory."""
     C_CHDIR(path)
-    C_CHDIR(os.path.normpath(C_GETCWD()))
+    C_CHDIR(normal_path(C_GETCWD()))
 
 
 class Connection(_sqlite3.Connection):
@@ -242,12 +255,12 @@ def connect(*arguments: Any, **named: Any) -> Any:
 
 def close_databases() -> None:
     """Rolls back and unlocks them. A lock or journal that is left would harm the next run."""
-    connections = [it for it in gc.get_objects() if issubclass(type(it), Connection)]
+    connections = [it for it in all_objects() if issubclass(type(it), Connection)]
     if not connections:
         return
     # A cursor keeps even a closed connection open, and lets go only if it gets another one.
     spare = C_CONNECT(":memory:")
-    for cursor in [it for it in gc.get_objects() if issubclass(type(it), _sqlite3.Cursor)]:
+    for cursor in [it for it in all_objects() if issubclass(type(it), _sqlite3.Cursor)]:
         _sqlite3.Cursor.__init__(cursor, spare)
     for connection in connections:
         with contextlib.suppress(_sqlite3.Error):
@@ -410,14 +423,18 @@ def prepare_imports() -> None:
 
 def forget_shadowed_modules(names: set[str]) -> None:
     """Lets modules on `sys.path` win over those that the snapshot has imported."""
-    for name in (names & sys.modules.keys()) - {"__main__", "encodings"}:
-        if getattr(sys.modules[name].__spec__, "origin", None) in ("built-in", "frozen"):
-            continue
-        spec = PathFinder.find_spec(name)
-        # A directory without `__init__.py` has no origin, and hides nothing.
-        if spec and spec.origin and not isinstance(spec.loader, Library):
-            for loaded in [it for it in sys.modules if it.partition(".")[0] == name]:
-                del sys.modules[loaded]
+    # CPython has these at its start too.
+    later = {name for name, module in sys.modules.items() if name != "__main__"
+             and getattr(module.__spec__, "origin", None) not in ("built-in", "frozen")
+             and name.partition(".")[0] != "encodings"}
+    # A directory without `__init__.py` has no origin, and hides nothing.
+    specs = filter(None, map(PathFinder.find_spec, names & later))
+    shadowed = {it.name for it in specs if it.origin and not isinstance(it.loader, Library)}
+    if shadowed:
+        # Any other may have imported one of them.
+        for name in later:
+            if name.partition(".")[0] not in WITH_STATE - shadowed:
+                del sys.modules[name]
 
 
 def end_streams() -> None:
@@ -447,7 +464,7 @@ def finalize() -> None:
     # As in CPython, a collection puts objects after those that refer to them. The collector lists
     # only the objects of this run, since those of the build are frozen.
     gc.collect()
-    objects = gc.get_objects()
+    objects = all_objects()
     classes = {id(it): it for it in map(type, objects)}
     # Plain files are only flushed, so that any finalizer can write to them.
     mortal = {key for key, it in classes.items()
@@ -477,7 +494,7 @@ def module_of(cls: type) -> str:
 
 
 def flush_all() -> None:
-    opened = [it for it in gc.get_objects() if issubclass(type(it), BUFFERS)]
+    opened = [it for it in all_objects() if issubclass(type(it), BUFFERS)]
     # Twice, since a stream may come after the one that it writes to.
     flush([*standard_streams(), *opened, *opened])
 

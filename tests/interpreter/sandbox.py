@@ -83,6 +83,7 @@ class Interpreter(unittest.TestCase):
             ["-c", "1 +"],
             ["-c", "f = open('o', 'w'); f.write('abc'); f.seek(0); f.seek(0, 2); f.write('d')"],
             ["-c", "f = open('o', 'a'); f.write('abc'); f.seek(0); f.truncate(); f.write('d')"],
+            ["-c", "open('a.json', 'w', newline=False)"],
             ["-m", "statistics"],
             ["-m", "tokenize", "a.json"],
             ["-c", "print('x' * (3 << 20)); open('b', 'wb', 0).write(bytes(3 << 20))"],
@@ -202,6 +203,10 @@ class Interpreter(unittest.TestCase):
         code = "import json.tool, concurrent.futures, xml.etree.ElementTree, email.utils"
         result = self.succeed(code, files=files, env={"PYTHONPATH": "python"})
         self.assertEqual(result.stdout, b"mine\n")
+
+    def test_the_library_imports_the_module_that_hides_its_own(self):
+        result = evalmesh.run(INTERPRETER, ["-c", "import statistics"], files={"numbers.py": ""})
+        self.assertIn(b"module 'numbers' has no attribute", result.stderr)
 
     def test_a_zip_file_on_the_search_path_comes_before_the_library(self):
         archive = io.BytesIO()

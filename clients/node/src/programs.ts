@@ -17,7 +17,6 @@ import { noteOutcome } from "./strays.js";
 import { noteOwnPromise } from "./timeouts.js";
 import { type Run, caller, spoilOtherCopies } from "./variants.js";
 
-
 /** One input of `map`. Its arguments and files are added to the common ones. */
 export interface Input {
   args?: string[];
