@@ -243,7 +243,10 @@ def random_number() -> int:
 
 
 def random_blob(size: Any) -> bytes:
-    return C_URANDOM(max(int(float(size or 0)), 1))
+    try:
+        return C_URANDOM(max(int(float(size or 0)), 1))
+    except ValueError:
+        return C_URANDOM(1)
 
 
 def connect(*arguments: Any, **named: Any) -> Any:
@@ -463,6 +466,7 @@ def finalize() -> None:
     flush_all()
     # As in CPython, a collection puts objects after those that refer to them. The collector lists
     # only the objects of this run, since those of the build are frozen.
+    gc.set_debug(gc.DEBUG_SAVEALL)
     gc.collect()
     objects = all_objects()
     classes = {id(it): it for it in map(type, objects)}

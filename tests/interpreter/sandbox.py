@@ -84,6 +84,7 @@ class Interpreter(unittest.TestCase):
             ["-c", "f = open('o', 'w'); f.write('abc'); f.seek(0); f.seek(0, 2); f.write('d')"],
             ["-c", "f = open('o', 'a'); f.write('abc'); f.seek(0); f.truncate(); f.write('d')"],
             ["-c", "open('a.json', 'w', newline=False)"],
+            ["-c", "x = None\nfor _ in range(50_000): x = (x,)\ny = [x]; y += [y]; del x, y"],
             ["-m", "statistics"],
             ["-m", "tokenize", "a.json"],
             ["-c", "print('x' * (3 << 20)); open('b', 'wb', 0).write(bytes(3 << 20))"],

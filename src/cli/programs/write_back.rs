@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tempfile::TempPath;
@@ -175,17 +176,26 @@ fn stage_and_rename(
 fn lock_directories(targets: &[Target<'_>]) -> Vec<File> {
     const PAUSE: Duration = Duration::from_millis(2);
     const MAX_PAUSES: u32 = 1000;
+    /// So that a map waits for such a lock once, and not in each job.
+    static GIVEN_UP: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     let guarded = targets.iter().filter(|it| !matches!(it.replaces, Replaces::Anything));
     let roots: BTreeSet<_> = guarded.filter_map(|it| it.dir.canonicalize().ok()).collect();
     // Shared locks above them exclude a run that writes to an outer directory.
     let paths: BTreeSet<_> = roots.iter().flat_map(|it| it.ancestors()).collect();
-    let (mut directories, mut pauses) = (Vec::new(), 0);
+    let mut given_up = GIVEN_UP.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut directories = Vec::new();
     for path in paths {
         let Ok(directory) = File::open(path) else { continue };
         let lock = if roots.contains(path) { File::try_lock } else { File::try_lock_shared };
-        while matches!(lock(&directory), Err(fs::TryLockError::WouldBlock)) && pauses < MAX_PAUSES {
+        let mut pauses = 0;
+        while matches!(lock(&directory), Err(fs::TryLockError::WouldBlock))
+            && !given_up.contains(path)
+        {
             std::thread::sleep(PAUSE);
             pauses += 1;
+            if pauses == MAX_PAUSES {
+                given_up.insert(path.to_owned());
+            }
         }
         directories.push(directory);
     }
