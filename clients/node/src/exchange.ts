@@ -659,7 +659,7 @@ export class Exchange {
     if (!isAbsolute(path)) this.#noteRelativeModule(workingDirectory());
     if (!this.isMemoised) return;
     // The node may be another user, who can read it.
-    if (isUnreadable(path)) this.noteVolatile();
+    if (isUnreadable(path)) this.#leaveUncached(`this process cannot read its module ${path}`);
     for (const name of ofModule(path, this.#tool)) this.#trackOwn(name);
   }
 
@@ -667,8 +667,11 @@ export class Exchange {
   #noteRelativeModule(directory: string | undefined): void {
     if (this.#parent) this.#parent.#noteRelativeModule(directory);
     if (this.#cwd === directory || !this.isMemoised || this.isClosed) return;
+    this.#leaveUncached("it changes its directory and runs a module by a relative path");
+  }
+
+  #leaveUncached(why: string): void {
     this.noteVolatile();
-    const why = "it changes its directory and runs a module by a relative path";
     warnOnce(`this result of \`${this.#tool.name}\` is not cached, because ${why}`);
   }
 

@@ -492,10 +492,10 @@ class Lookup:
             self._note_relative_module(_inputs.working_directory())
         # The node may be another user, who can read it.
         if _inputs.is_unreadable(path):
-            self.note_volatile()
+            self._leave_uncached(f"this process cannot read its module {path}")
         # Only its own process knows whether the function reads anything else.
         if self.process != os.getpid() and self.request["class"] == "tracked":
-            self.note_volatile()
+            self._leave_uncached("a process that it has forked runs a module by its path")
         finish(self._track_variable(_inputs.MODULE + path, blocking=True))
         if os.path.isabs(path):
             # In another checkout, the same code may arrive at another path.
@@ -505,9 +505,11 @@ class Lookup:
         """The lookup of a run that began in another directory would hash another file."""
         for run in self.stack():
             if run._cwd != directory and run.is_memoised and not run.is_closed:
-                run.note_volatile()
-                why = "it changes its directory and runs a module by a relative path"
-                warn_once(f"the result of `{run.tool.name}` is not cached, because {why}")
+                run._leave_uncached("it changes its directory and runs a module by a relative path")
+
+    def _leave_uncached(self, why: str) -> None:
+        self.note_volatile()
+        warn_once(f"the result of `{self.tool.name}` is not cached, because {why}")
 
     async def _tell(self, what: str, body: dict[str, Any], blocking: bool) -> Any:
         """Sends a request for the claim. Returns `None` if there is no claim any more."""
