@@ -309,3 +309,14 @@ fn a_link_whose_content_stays_is_kept() {
     assert_eq!(home.ran(&["run", "--dir", "d", "--entry", "exit", ENDINGS]).2, 0);
     assert!(fs::symlink_metadata(home.folder.path("d/a")).unwrap().is_symlink());
 }
+
+#[cfg(unix)]
+#[test]
+fn a_lock_that_stays_is_named() {
+    let home = home();
+    let directory = fs::File::open(home.folder.path("d")).unwrap();
+    directory.lock().unwrap();
+    let (_, told, code) = home.ran(&["run", "--dir", "d", "--entry", "exit", ENDINGS]);
+    assert!(code == 0 && told.contains("stays locked"), "{told}");
+    assert_eq!(content(&home, "d/a"), "before\n");
+}

@@ -256,7 +256,8 @@ async fn run_shader(
 
 /// The first answer of a shader stays cached. Another one shows a race, or a fault of a driver.
 pub(super) async fn compare_with_cached(node: &Host, request: &Request, answer: &Answer) {
-    let cached = node.ask(request.clone().answer_from(AnswerFrom::HeldOnly)).await;
+    let held = request.clone().answer_from(AnswerFrom::HeldOnly);
+    let cached = node.ask(held).place(Place::Here).await;
     if cached.is_ok_and(|cached| cached.reply.answer() != answer.reply.answer()) {
         note!(
             "evalmesh: this output differs from the cached one; to drop that, run \

@@ -195,6 +195,8 @@ fn lock_directories(targets: &[Target<'_>]) -> Vec<File> {
             pauses += 1;
             if pauses == MAX_PAUSES {
                 given_up.insert(path.to_owned());
+                let path = printable(&path.to_string_lossy());
+                note!("evalmesh: {path} stays locked, so files are written without waiting for it");
             }
         }
         directories.push(directory);
@@ -234,11 +236,10 @@ impl Target<'_> {
         // A symlink stands for its target, which may be in a private directory.
         let old = path.is_file().then(|| self.effective_permissions(path)).transpose()?;
         // A moved file brings its mode.
-        if !((self.moved_from.is_some() || self.loses_its_target(path, all))
-            && self.may_replace(path))
-            && old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old)
-            && has_content(path, self.bytes())
-        {
+        let differs_anyway = self.moved_from.is_some() || self.loses_its_target(path, all);
+        let must_replace = differs_anyway && self.may_replace(path);
+        let keeps_mode = old.as_ref().is_some_and(|old| self.permissions(old.clone()) == *old);
+        if !must_replace && keeps_mode && has_content(path, self.bytes()) {
             return Ok(None);
         }
         #[cfg(target_os = "linux")]
