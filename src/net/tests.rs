@@ -451,7 +451,7 @@ async fn disconnecting_gives_the_reason_here_and_closed_there() {
 }
 
 #[tokio::test]
-async fn shutdown_is_prompt_even_when_nobody_reads() {
+async fn shutdown_does_not_wait_for_a_peer_that_never_reads() {
     let mut a = Node::start(1, local(), &[]);
     let mut b = Node::with(config(2, local(), &[a.addr]), QUICK, 1);
     a.up(b.id).await;
@@ -460,7 +460,7 @@ async fn shutdown_is_prompt_even_when_nobody_reads() {
     for net in [a.net, b.net] {
         let begin = Instant::now();
         net.shutdown();
-        assert!(begin.elapsed() < Duration::from_secs(2), "{:?}", begin.elapsed());
+        assert!(begin.elapsed() < QUICK.receive_timeout / 2, "{:?}", begin.elapsed());
     }
 }
 

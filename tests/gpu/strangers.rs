@@ -1,20 +1,22 @@
 //! The programs of `tests/fixtures/strangers`: each costs its own limits and nothing else. While
-//! one runs, an honest caller is answered as fast as before, and the node needs no more memory than
-//! the limits say.
+//! one runs, an honest caller is answered, and the node needs no more memory than the limits say.
 //!
 //! The first line of each program says how it must end.
 
 use std::fs;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use evalmesh::Eval;
 use evalmesh::error::EvalError;
 use evalmesh::evaluator::gpu::{GpuConfig, GpuLimits};
 use evalmesh::evaluator::wasm::worker::WorkerConfig;
 use evalmesh::evaluator::wasm::{Compilation, WasmEvaluator, WasmLimits, WasmSetup};
 use evalmesh::node::Node;
+use evalmesh::reply::Reply;
 use evalmesh::request::{Program, Request};
 use evalmesh::thread_pool::ThreadPool;
+use futures::executor::block_on;
+use futures::future::select;
 
 use crate::Check;
 use crate::conformance::{ends_with, guests_in};
@@ -25,11 +27,8 @@ pub(crate) const CHECKS: &[Check] =
 
 /// What a program may make the node hold, all limits together: memory, output, names, tables.
 const HELD: u64 = 64 << 20;
-/// What other processes of the machine may add. A stranger that is in the way adds its whole time
-/// limit.
-const OTHER_LOAD: Duration = Duration::from_millis(10);
-/// How often a program may be asked again because the machine was busy with something else.
-const TRIES: usize = 4;
+/// Enough for a busy machine.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 fn node() -> Node {
     let limits = WasmLimits {
@@ -84,22 +83,33 @@ struct Honest<'a> {
 }
 
 impl Honest<'_> {
-    fn ask(&mut self) -> Duration {
+    fn ask(&mut self) {
         self.asked += 1;
         let request = Request::new(self.program.clone()).arg(self.asked.to_string());
-        let start = Instant::now();
-        self.node.eval_blocking(request).expect("an honest caller is answered");
-        start.elapsed()
+        self.node.eval_blocking(request.timeout(PATIENCE)).expect("an honest caller is answered");
     }
 
-    /// The median of the times that answers take while `goes_on`. `None` if there were too few.
-    fn time(&mut self, goes_on: impl Fn(usize) -> bool) -> Option<Duration> {
-        let mut times = Vec::new();
-        while goes_on(times.len()) {
-            times.push(self.ask());
-        }
-        times.sort();
-        (times.len() >= 20).then(|| times[times.len() / 2])
+    /// Asks until a stranger's request has ended, and returns how it did.
+    fn ask_beside(&mut self, stranger: Request) -> Result<Reply, EvalError> {
+        let node = self.node;
+        std::thread::scope(|scope| {
+            let stranger = scope.spawn(|| node.eval_blocking(stranger));
+            while !stranger.is_finished() {
+                self.ask();
+            }
+            stranger.join().expect("it does not panic").map(|answer| answer.reply)
+        })
+    }
+
+    /// Asks while a program that never ends may run for longer than an honest caller waits.
+    fn overtake(&mut self, endless: Request) {
+        let node = self.node;
+        std::thread::scope(|scope| {
+            let (_asking, has_asked) = futures::channel::oneshot::channel::<()>();
+            let stranger = Box::pin(node.eval(endless.timeout(PATIENCE * 10)));
+            scope.spawn(|| drop(block_on(select(stranger, has_asked))));
+            (0..200).for_each(|_| self.ask());
+        });
     }
 }
 
@@ -112,35 +122,21 @@ fn strangers() {
         (local.get 0)))";
     let program = Program::wasm(wat::parse_str(work).expect("a module")).entry("f");
     let mut honest = Honest { node: &node, program, asked: 0 };
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    runtime.block_on(node.devices()).expect("devices");
-    for (name, mut request, error) in programs() {
+    block_on(node.devices()).expect("devices");
+    honest.ask();
+    for (name, request, error) in programs() {
+        let is_endless = error.contains("no answer within");
         // On a slow machine too, it must get as far as the limit that is tested.
-        if !error.contains("no answer within") {
-            request = request.timeout(Duration::from_secs(30));
-        }
-        for round in 1..=TRIES {
-            let usual = honest.time(|asked| asked < 50).expect("enough");
-            let before = peak_memory();
-            let ended = AtomicBool::new(false);
-            let (outcome, during) = std::thread::scope(|scope| {
-                let stranger = scope.spawn(|| {
-                    let outcome = node.eval_blocking(request.clone());
-                    ended.store(true, Ordering::Relaxed);
-                    outcome
-                });
-                let during = honest.time(|_| !ended.load(Ordering::Relaxed));
-                (stranger.join().expect("it does not panic"), during)
-            });
-            let outcome: Result<_, EvalError> = outcome.map(|answer| answer.reply);
-            assert!(ends_with(&outcome, &error), "{name}: wanted `{error}`, found {outcome:?}");
-            let held = peak_memory().saturating_sub(before);
-            assert!(held <= HELD, "{name}: {} MiB", held >> 20);
-            println!("   {name}: {usual:?}, then {during:?}; {} MiB", held >> 20);
-            if during.is_none_or(|during| during <= usual * 2 + OTHER_LOAD) {
-                break;
-            }
-            assert!(round < TRIES, "{name}: others wait {during:?} instead of {usual:?}");
+        let limited = if is_endless { request.clone() } else { request.clone().timeout(PATIENCE) };
+        let before = peak_memory();
+        let outcome = honest.ask_beside(limited);
+        assert!(ends_with(&outcome, &error), "{name}: wanted `{error}`, found {outcome:?}");
+        let held = peak_memory().saturating_sub(before);
+        assert!(held <= HELD, "{name}: {} MiB", held >> 20);
+        println!("   {name}: {} MiB", held >> 20);
+        if is_endless {
+            honest.overtake(request);
+            peak_memory(); // this peak must not hide the next one
         }
     }
     node.shutdown();

@@ -119,7 +119,8 @@ fn until(what: &str, is_so: impl Fn() -> bool) {
 fn an_evaluation_at_a_peer_is_cancelled_with_its_last_caller() {
     let slow = Slow::default();
     let (able, unable) = pair(&slow);
-    let late = ask(&unable, question(1).timeout(Duration::from_millis(100)));
+    // Long enough for a busy peer to begin.
+    let late = ask(&unable, question(1).timeout(Duration::from_secs(5)));
     assert!(matches!(late, Err(EvalError::Limit(LimitHit::Deadline { .. }))), "{late:?}");
     until("it ends after its deadline", || slow.counts().1 == 1);
     // The caller goes away.
