@@ -259,7 +259,7 @@ impl Cassette {
     ) -> Result<Option<Record>, ReadError> {
         let index = &self.inner.index;
         let latest = index.latest_entry(&id, |it| it.record().is_some_and(|it| is_wanted(&it)))?;
-        Ok(latest.and_then(|(_, entry)| Some(entry.record()?.into_owned())))
+        Ok(latest.and_then(|(_, entry)| entry.into_record()))
     }
 
     /// Applies retractions at once, and then makes them durable. They hold until the node stops

@@ -189,4 +189,12 @@ impl Entry {
             _ => None,
         }
     }
+
+    /// [`Self::record`] without a copy. A command's record has thousands of inputs.
+    pub(crate) fn into_record(self) -> Option<Record> {
+        match self {
+            Self::Observed(record) => Some(record),
+            other => other.record().map(Cow::into_owned),
+        }
+    }
 }

@@ -16,9 +16,12 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use wasmtime::{Error, FuncType, Instance, Result, Store, Val, ValType};
+use smallvec::{SmallVec, smallvec};
+use wasmtime::{
+    Error, Extern, Func, FuncType, Instance, ModuleExport, Result, Store, Val, ValType,
+};
 
-use super::program::{BytesCall, BytesFunction};
+use super::program::{BytesCall, BytesFunction, NumericCall};
 use super::store_data::StoreData;
 use super::termination::{Stop, contract_violation};
 use crate::error::{LimitHit, Refusal};
@@ -124,28 +127,32 @@ fn parse_number(ty: &ValType, text: &str) -> Result<Val, Refusal> {
     })
 }
 
-/// The optional initializer of a WASI reactor module. It is called before a numeric function.
-const INITIALIZE: &str = "_initialize";
+/// The function that an entry point has found in the instance's module.
+pub(super) fn exported(
+    store: &mut Store<StoreData>,
+    instance: Instance,
+    export: &ModuleExport,
+) -> Result<Func> {
+    let function = instance.get_module_export(store, export).and_then(Extern::into_func);
+    function.ok_or_else(|| contract_violation("the entry point is missing"))
+}
 
-/// Calls the numeric function `name` and returns its results as text, one per line.
+/// Calls a numeric function and returns its results as text, one per line.
 pub(super) fn call_with_numbers(
     store: &mut Store<StoreData>,
     instance: Instance,
-    name: &str,
-    ty: &FuncType,
+    call: &NumericCall,
     args: &[Val],
 ) -> Result<Bytes> {
-    // `get_typed_func` would format an error for each module that has none.
-    if let Some(initialize) = instance.get_func(&mut *store, INITIALIZE)
+    // An export of that name with another type is no initializer.
+    if let Some(export) = &call.initialize
+        && let Ok(initialize) = exported(store, instance, export)
         && let Ok(initialize) = initialize.typed::<(), ()>(&*store)
-        && name != INITIALIZE
     {
         initialize.call(&mut *store, ())?;
     }
-    let function = instance
-        .get_func(&mut *store, name)
-        .ok_or_else(|| contract_violation("the entry point is missing"))?;
-    let mut results = vec![Val::I32(0); ty.results().len()];
+    let function = exported(store, instance, &call.function)?;
+    let mut results: SmallVec<[Val; 2]> = smallvec![Val::I32(0); call.ty.results().len()];
     function.call(store, args, &mut results)?;
     let mut text = String::new();
     for result in &results {

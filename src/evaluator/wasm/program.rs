@@ -13,7 +13,7 @@
 //! command, or else `evaluate`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use wasmtime::{FuncType, InstancePre, Module, ModuleExport, ValType};
 
@@ -31,7 +31,9 @@ pub(super) struct Program {
     pub(super) linked: Linked,
     /// What validation found out, for example whether the program has imports.
     pub(super) info: ProgramInfo,
-    /// Caches [`Self::entry`] by name.
+    /// Caches [`Self::entry`] for the empty name, which nearly all requests have.
+    default_entry: OnceLock<Result<Arc<Entry>, Refusal>>,
+    /// The same for other names.
     resolved_entries: RwLock<BTreeMap<String, Arc<Entry>>>,
 }
 
@@ -50,12 +52,23 @@ pub(super) enum Entry {
     #[cfg(feature = "component")]
     Component,
     /// `_start` of a WASI preview 1 command.
-    Command,
+    Command(ModuleExport),
     /// A bytes function.
     Bytes(BytesCall),
-    /// A numeric function, with its export name and type.
-    Numeric(String, FuncType),
+    /// A numeric function.
+    Numeric(NumericCall),
 }
+
+/// The exports that are needed to call a numeric function.
+pub(super) struct NumericCall {
+    pub(super) function: ModuleExport,
+    pub(super) ty: FuncType,
+    /// [`INITIALIZE`], if the module exports it and it is not the function itself.
+    pub(super) initialize: Option<ModuleExport>,
+}
+
+/// The optional initializer of a WASI reactor module. It is called before a numeric function.
+const INITIALIZE: &str = "_initialize";
 
 /// The exports that are needed to call a bytes function.
 pub(super) struct BytesCall {
@@ -109,7 +122,7 @@ pub(in crate::evaluator) const OBSERVE_ENTRY: &str = "slot:observe";
 
 impl Program {
     pub(super) fn new(linked: Linked, info: ProgramInfo) -> Self {
-        Self { linked, info, resolved_entries: RwLock::default() }
+        Self { linked, info, default_entry: OnceLock::new(), resolved_entries: RwLock::default() }
     }
 
     /// The size of its native code.
@@ -127,6 +140,12 @@ impl Program {
     /// The entry point of this name. An empty name means the default one: that of a
     /// component, else `_start`, else `run`. The error says why the program cannot be called so.
     pub(super) fn entry(&self, name: &str) -> Result<Arc<Entry>, Refusal> {
+        if name.is_empty() {
+            return self
+                .default_entry
+                .get_or_init(|| self.resolve_entry(name).map(Arc::new))
+                .clone();
+        }
         if let Some(entry) =
             self.resolved_entries.read().unwrap_or_else(PoisonError::into_inner).get(name)
         {
@@ -167,11 +186,13 @@ impl Program {
         }
         let name = if name.is_empty() { wasi::START } else { name };
         let ty = module.get_export(name).and_then(|export| export.func().cloned());
-        let Some(ty) = ty else { return Err(refuse(list_exports(module))) };
+        let Some((ty, function)) = ty.zip(module.get_export_index(name)) else {
+            return Err(refuse(list_exports(module)));
+        };
         if name == wasi::START {
             let has_no_values = ty.params().len() == 0 && ty.results().len() == 0;
             return if has_no_values {
-                Ok(Entry::Command)
+                Ok(Entry::Command(function))
             } else {
                 Err(refuse(format!("it is {ty}, not (func)")))
             };
@@ -179,7 +200,8 @@ impl Program {
         if !ty.params().chain(ty.results()).all(|value| is_number(&value)) {
             return Err(refuse(format!("it is {ty}, not a function of numbers")));
         }
-        Ok(Entry::Numeric(name.to_owned(), ty))
+        let initialize = module.get_export_index(INITIALIZE).filter(|_| name != INITIALIZE);
+        Ok(Entry::Numeric(NumericCall { function, ty, initialize }))
     }
 
     /// Checks that a module can be called as this kind of bytes function. The error says why not.

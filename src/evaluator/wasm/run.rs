@@ -55,24 +55,24 @@ impl Shared {
         // Only a command reads its input piece by piece.
         let whole;
         let (job, open_input) = match open_input {
-            Some(input) if !matches!(entry, Entry::Command) => {
+            Some(input) if !matches!(entry, Entry::Command(_)) => {
                 whole = input.complete(job)?;
                 (&whole, None)
             }
             open_input => (job, open_input),
         };
         let uses_wasi = match entry {
-            Entry::Command => true,
+            Entry::Command(_) => true,
             #[cfg(feature = "component")]
             Entry::Component => true,
             Entry::Bytes(_) => false,
-            Entry::Numeric(..) => program.info.has_imports,
+            Entry::Numeric(_) => program.info.has_imports,
         };
         if !uses_wasi {
             refuse_unreadable_inputs(&job.request, entry)?;
         }
         let arguments = match entry {
-            Entry::Numeric(_, ty) => functions::parse_arguments(ty, &job.request.args)?,
+            Entry::Numeric(call) => functions::parse_arguments(&call.ty, &job.request.args)?,
             _ => Vec::new(),
         };
         // Limits the host memory that the program can fill.
@@ -142,8 +142,8 @@ fn call_entry(
     limits: &RunLimits,
 ) -> wasmtime::Result<Bytes> {
     match entry {
-        Entry::Command => {
-            let start = instance.get_typed_func::<(), ()>(&mut *store, wasi::START)?;
+        Entry::Command(start) => {
+            let start = functions::exported(store, instance, start)?.typed::<(), ()>(&*store)?;
             start.call(store, ()).map(|()| Bytes::new())
         }
         #[cfg(feature = "component")]
@@ -152,9 +152,7 @@ fn call_entry(
             let stdin = stdin.ok_or_else(|| Error::new(Stop::no_input()))?;
             functions::call_with_bytes(store, instance, call, stdin, limits.output)
         }
-        Entry::Numeric(name, ty) => {
-            functions::call_with_numbers(store, instance, name, ty, arguments)
-        }
+        Entry::Numeric(call) => functions::call_with_numbers(store, instance, call, arguments),
     }
 }
 

@@ -33,6 +33,12 @@ pub(super) struct Normalized {
 /// for `..`, because after a symlink it leads to the parent of the link's target.
 pub(super) fn join(base: PathBuf, path: &[u8]) -> Normalized {
     let is_absolute = path.first() == Some(&b'/');
+    let is_special = |component: &[u8]| matches!(component, b"" | b"." | b"..");
+    // Nearly all paths are of this kind.
+    if is_absolute && !path[1..].split(|byte| *byte == b'/').any(is_special) {
+        let path = OsStr::from_bytes(path).into();
+        return Normalized { path, cancelled: Vec::new(), is_dead_end: false, turn: None };
+    }
     let mut joined = if is_absolute { PathBuf::from("/") } else { base };
     joined.reserve(path.len() + 1);
     let (mut cancelled, mut turn) = (Vec::new(), None);
@@ -248,4 +254,18 @@ pub(super) fn has_path(target: &[u8]) -> bool {
 fn append(base: Vec<u8>, path: &[u8]) -> PathBuf {
     let base = PathBuf::from(OsString::from_vec(base));
     if path.is_empty() { base } else { base.join(OsStr::from_bytes(path)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_spelling_of_a_path_gives_the_same_bytes() {
+        let joined = |path: &str| join("/base".into(), path.as_bytes()).path.into_os_string();
+        for path in ["/base/a", "//base/a", "/base/./a", "/base/a/", "/../base/a", "a", "./a"] {
+            assert_eq!(joined(path), "/base/a", "{path}");
+        }
+        assert_eq!(joined("/"), "/");
+    }
 }

@@ -29,7 +29,9 @@ impl Watcher<'_> {
     /// The files such as `CTestTestfile.cmake`, in which the checkout's path does not count but the
     /// names of variables do.
     pub(super) fn relocated_scripts(&self, read: &[PathBuf]) -> Vec<PathBuf> {
-        let own = read.iter().filter(|path| !self.rules.is_installed(path) && !is_in_venv(path));
+        // The tests that need no system call come first.
+        let named = read.iter().filter(|path| self.rules.relocatable(path).is_some());
+        let own = named.filter(|path| !self.rules.is_installed(path) && !is_in_venv(path));
         own.filter(|path| self.relocated(path).is_some()).cloned().collect()
     }
 

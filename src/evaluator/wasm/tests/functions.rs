@@ -154,3 +154,23 @@ fn the_entry_decides_how_a_module_is_run() {
     let start = Request::new(Program::wasm(bytes).entry("_start")).arg("an argument");
     assert_eq!(run(start).unwrap().status, Status::Exit(0));
 }
+
+#[test]
+fn an_initializer_without_values_runs_first_and_once() {
+    let reply = |initializer: &str, entry| {
+        let text = format!(
+            r#"(module (global $n (mut i32) (i32.const 0))
+                (func $count (export "count") (result i32)
+                    (global.set $n (i32.add (global.get $n) (i32.const 1))) (global.get $n))
+                {initializer})"#
+        );
+        run(call(&text, entry)).unwrap()
+    };
+    let traps_if_repeated = r#"(func (export "_initialize")
+        (if (i32.gt_u (call $count) (i32.const 1)) (then unreachable)))"#;
+    assert_eq!(stdout(&reply(traps_if_repeated, "count")), "2\n");
+    assert_eq!(reply(traps_if_repeated, "_initialize").status, Status::Exit(0));
+    for other in ["(func $count)", "(global $n)"] {
+        assert_eq!(stdout(&reply(&format!(r#"(export "_initialize" {other})"#), "count")), "1\n");
+    }
+}
