@@ -12,6 +12,8 @@ use std::{env, fs, io};
 const VCS_INFO: &str = ".cargo_vcs_info.json";
 /// The first version of glibc that can load packed relocations.
 const GLIBC_WITH_RELR: [u32; 2] = [2, 36];
+/// An option of LLD, the default linker of some toolchains. GNU ld refuses it.
+const FOLD_EQUAL_CODE: &str = "-Wl,--icf=all";
 
 fn main() -> io::Result<()> {
     watch("build.rs");
@@ -21,6 +23,10 @@ fn main() -> io::Result<()> {
     // Each start of the binary reads all its relocations: 1.9 MB, or 30 kB if they are packed.
     if linked_glibc().is_some_and(|version| version >= GLIBC_WITH_RELR) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
+    }
+    // Generic code has many equal copies, 0.6 MB in all. A backtrace may then name another one.
+    if variable("PROFILE") == "release" && default_linker_accepts(FOLD_EQUAL_CODE) {
+        println!("cargo::rustc-link-arg-bins={FOLD_EQUAL_CODE}");
     }
     let commit = packaged_commit().or_else(checked_out_commit);
     let log = if let Some(reflog) = commit.as_deref().and_then(reflog_that_ends_with) {
@@ -38,14 +44,32 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// The version of this machine's glibc, if the default linker links the binary against it. Another
+fn variable(name: &str) -> String {
+    env::var(name).unwrap_or_default()
+}
+
+/// Whether the default linker links the binary for this machine, and against its glibc. Another
 /// linker may bring an older one, as Zig does for the packages.
-fn linked_glibc() -> Option<[u32; 2]> {
-    let variable = |name| env::var(name).unwrap_or_default();
+fn has_default_linker() -> bool {
     let target = variable("TARGET");
     let has_linker_settings = !variable("RUSTC_LINKER").is_empty()
         || variable("CARGO_ENCODED_RUSTFLAGS").contains("link");
-    if target != variable("HOST") || !target.ends_with("-linux-gnu") || has_linker_settings {
+    target == variable("HOST") && target.ends_with("-linux-gnu") && !has_linker_settings
+}
+
+/// Links an empty program with an option. `false` if the binary has another linker.
+fn default_linker_accepts(option: &str) -> bool {
+    let source = Path::new(&variable("OUT_DIR")).join("empty.rs");
+    let mut rustc = Command::new(variable("RUSTC"));
+    rustc.arg(&source).arg(format!("-Clink-arg={option}")).arg("-o").arg(source.with_extension(""));
+    has_default_linker()
+        && fs::write(&source, "fn main() {}").is_ok()
+        && rustc.output().is_ok_and(|output| output.status.success())
+}
+
+/// The version of this machine's glibc, if the binary is linked against it.
+fn linked_glibc() -> Option<[u32; 2]> {
+    if !has_default_linker() {
         return None;
     }
     let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?;

@@ -155,9 +155,9 @@ pub use self::sim::{Scenario, Simulation};
 #[cfg(feature = "node")]
 #[doc(inline)]
 pub use self::tools::{Call, Called, Forget, Host, Policy, Sources, Tool, ToolError, ToolFailure};
-use self::values::canonical;
 #[cfg_attr(doc, doc(hidden))]
 pub use self::values::{bao, identity, limits, membership, message, proof, verified};
+use self::values::{canonical, compact};
 pub use self::values::{error, eval, id, payload, placement, record, reply, request, slot, stream};
 #[doc(inline)]
 pub use self::{

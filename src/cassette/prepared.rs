@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::compact::SortCompact;
 use crate::id::{Digest, NodeId};
 use crate::ledger::{Blob, EncodedEntry, Entry, LedgerError, LedgerReader};
 use crate::record::{Observation, Record};
@@ -120,7 +121,7 @@ impl PreparedRecord {
 #[must_use]
 pub fn payloads(reply: &Reply) -> Option<Vec<Bytes>> {
     let mut files: Vec<_> = reply.files.iter().collect();
-    files.sort_by(|a, b| a.path.cmp(&b.path));
+    files.sort_compact_by(|a, b| a.path.cmp(&b.path));
     let all =
         reply.stdout.iter().chain(&reply.stderr).chain(files.into_iter().map(|file| &file.data));
     all.map(|payload: &Payload| payload.bytes().cloned()).collect()

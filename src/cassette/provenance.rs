@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::compact::SortCompact;
 use crate::id::Digest;
 use crate::ledger::{LedgerReader, ReadError};
 use crate::record::{Record, Root, RootKind, RouteStep};
@@ -131,7 +132,7 @@ impl ProvenanceIndex {
             Some(keys) => keys.iter().flat_map(with_key).map(|(_, seq)| *seq).collect(),
             None => table.entries.iter().map(|(_, seq)| *seq).collect(),
         };
-        found.sort_unstable_by(|a, b| b.cmp(a));
+        found.sort_compact_by(|a, b| b.cmp(a));
         found.dedup();
         Ok((table.state == State::Complete).then_some(found))
     }
@@ -168,7 +169,7 @@ impl ProvenanceIndex {
 /// The record in an entry. `None` if it has none, or is damaged or deleted.
 pub(super) fn record_at(ledger: &LedgerReader, seq: u64) -> Result<Option<Record>, ReadError> {
     match ledger.read(seq) {
-        Ok(stored) => Ok(stored.and_then(|stored| stored.entry.record().map(Cow::into_owned))),
+        Ok(stored) => Ok(stored.and_then(|stored| stored.entry.into_record())),
         Err(error) if error.is_loss() => Ok(None),
         Err(error) => Err(error),
     }

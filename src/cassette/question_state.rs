@@ -12,6 +12,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::compact::CollectMap;
 use crate::error::NotHeld;
 use crate::id::Digest;
 use crate::ledger::{EntryEffect, Fact};
@@ -150,7 +151,7 @@ impl QuestionState {
 
     /// The times of the valid observations, by their sequence numbers.
     pub(super) fn times(&self) -> BTreeMap<u64, u64> {
-        self.valid.iter().filter_map(|entry| Some((entry.seq, entry.observed_at?))).collect()
+        self.valid.iter().filter_map(|entry| Some((entry.seq, entry.observed_at?))).collect_map()
     }
 
     /// Whether `answer` is the preferred one.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::reader::Cassette;
+use crate::compact::SortCompact;
 use crate::id::NodeId;
 use crate::membership::{Members, Trust};
 use crate::message::{Finding, ListHash, Refutation, Subject, Topic};
@@ -107,7 +108,7 @@ impl Cassette {
             }
             None => set.since(0).filter_map(|(_, it)| Refutation::of(&it)).collect(),
         };
-        all.sort_unstable_by_key(|it| (it.subject, it.at, it.by));
+        all.sort_compact_by_key(|it| (it.subject, it.at, it.by));
         Refutations { all, horizons: set.horizons().collect(), trust, now }
     }
 }
@@ -116,7 +117,7 @@ impl Refutations {
     /// Those of a store that has no other signer than `me`, and drops none.
     #[cfg(all(unix, feature = "cli"))]
     pub(crate) fn without_fleet(me: NodeId, mut all: Vec<Refutation>, now: u64) -> Self {
-        all.sort_unstable_by_key(|it| (it.subject, it.at));
+        all.sort_compact_by_key(|it| (it.subject, it.at));
         let trust = Trust { me, members: Members::new(me).into(), lost_at: 0 };
         Self { all, horizons: Vec::new(), trust, now }
     }
@@ -145,7 +146,7 @@ impl Refutations {
     fn failures_where(&self, is_wanted: impl Fn(&Refutation) -> bool) -> Vec<FailedRun> {
         let counts = |it: &&Refutation| it.finding == Finding::Failed && is_wanted(it);
         let mut counting: Vec<_> = self.all.iter().filter(counts).collect();
-        counting.sort_by_key(|it| std::cmp::Reverse(it.at));
+        counting.sort_compact_by_key(|it| std::cmp::Reverse(it.at));
         let mut told = BTreeMap::<Topic, usize>::new();
         let mut failures = Vec::new();
         for failure @ &Refutation { subject, by, at, .. } in counting {
@@ -190,7 +191,7 @@ impl Refutations {
         let reported = self.all.iter().filter(|it| it.finding == Finding::Reported);
         let open = reported.filter(|it| self.is_open(it));
         let mut open: Vec<_> = open.map(|it| self.describe(it)).collect();
-        open.sort_unstable_by_key(|it| (std::cmp::Reverse(it.at), it.subject, it.by));
+        open.sort_compact_by_key(|it| (std::cmp::Reverse(it.at), it.subject, it.by));
         open
     }
 

@@ -10,10 +10,9 @@
 //! group of nodes. Below, `id` is the hash of a question, `seq` the number of a ledger entry, and
 //! `signer` this node's key. `Record::answer` is a hash of the exit status and outputs.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
+use crate::compact::CollectMap;
 use crate::id::ContentId;
 use crate::identity::Signer;
 use crate::ledger::ReadError;
@@ -137,7 +136,7 @@ impl Cassette {
             // Both are fingerprints: the first eight bytes of an id or digest.
             Some((u64::from_le_bytes(*question), u64::from_le_bytes(*answer)))
         });
-        let last_answers: BTreeMap<_, _> = announcements.collect();
+        let last_answers = announcements.collect_map();
         let conflict =
             |(question, answer)| self.inner.index.conflicting_observation(question, answer);
         last_answers.into_iter().filter_map(|pair| conflict(pair).ok().flatten()).collect()

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{DataDir, Failure, exit, printable};
 use crate::client::Host;
+use crate::compact::CollectMap;
 use crate::id::NodeId;
 use crate::node::control::{ClientError, calls};
 use crate::node::fleet::machines;
@@ -73,7 +74,7 @@ impl Names {
 
 impl From<Vec<Machine>> for Names {
     fn from(machines: Vec<Machine>) -> Self {
-        Self(machines.into_iter().map(|machine| (machine.node, machine)).collect())
+        Self(machines.into_iter().map(|machine| (machine.node, machine)).collect_map())
     }
 }
 

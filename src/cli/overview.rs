@@ -7,6 +7,7 @@ use bytesize::ByteSize;
 
 use super::node_args::running_node;
 use super::{Failure, printable, runtime};
+use crate::compact::SortCompact;
 use crate::node::activity::{ActivityCall, Disk, Machine, Overview, Savings, Tally};
 use crate::node::control::calls;
 
@@ -93,7 +94,7 @@ pub(super) fn saved_by_fleet(mut machines: Vec<Machine>, as_json: bool) -> Strin
 
     let total = |machine: &Machine| machine.summary.as_ref().map(|summary| summary.total);
     let saved = |machine: &Machine| total(machine).map_or(-1.0, |total| total.saved_ms);
-    machines.sort_by(|a, b| saved(b).total_cmp(&saved(a)));
+    machines.sort_compact_by(|a, b| saved(b).total_cmp(&saved(a)));
     let sum = Tally::sum(machines.iter().filter_map(|it| Some(&it.summary.as_ref()?.total)));
     if as_json {
         let row = |machine: &Machine| {

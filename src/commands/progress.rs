@@ -10,6 +10,7 @@ use super::key::input::{Input, Inputs, Kind};
 use super::key::question::Question;
 use super::now;
 use crate::client::Host;
+use crate::compact::SortCompact;
 use crate::id::{ContentId, Digest};
 use crate::node::activity::{
     self, ActivityCall, Credit, Lookup, OUTPUT_TAIL_BYTES, Outcome, PROGRESS_INTERVAL, Reason,
@@ -127,7 +128,7 @@ pub(super) fn why_not(earlier: &Record, inputs: &Inputs) -> (Reason, String) {
         }
     }
     // The times of files explain less than their contents.
-    changed.sort_by_key(|input| input.kind == Kind::Stamp);
+    changed.sort_compact_by_key(|input| input.kind == Kind::Stamp);
     if changed.is_empty() {
         return (if is_comparable { Reason::Unusable } else { Reason::Changed }, String::new());
     }

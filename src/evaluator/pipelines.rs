@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::gpu::{PipelineKey, PipelineStore, VERSION};
 use super::wasm::{Folder, Layer, Miss, Publication, RemoteConfig, Subject};
+use crate::compact::SortCompact;
 use crate::id::Digest;
 use crate::identity::{Identity, Signer};
 
@@ -94,7 +95,7 @@ fn evict(directory: &std::path::Path, max_bytes: u64) {
         Some((metadata.modified().ok()?, metadata.len(), entry.path()))
     };
     let mut files: Vec<_> = entries.filter_map(describe).collect();
-    files.sort();
+    files.sort_compact();
     let mut total = 0;
     for (_, len, path) in files.into_iter().rev() {
         total += len;

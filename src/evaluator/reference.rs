@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::compact::SortCompact;
+
 /// `wordfreq N`: the most frequent runs of ASCII letters, lower-cased, as `count word` lines; ties
 /// in order of the words.
 #[must_use]
@@ -13,7 +15,7 @@ pub(crate) fn wordfreq(text: &[u8], top_n: usize) -> Vec<u8> {
     }
     let mut counts: Vec<_> = counts.into_iter().collect();
     // The sort is stable, so words with equal counts stay in order.
-    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    counts.sort_compact_by_key(|(_, count)| std::cmp::Reverse(*count));
     let line =
         |(word, count): &(Vec<u8>, u64)| [format!("{count} ").as_bytes(), word, b"\n"].concat();
     counts.iter().take(top_n).flat_map(line).collect()

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use super::effects::perform_one;
 use super::{CallerQuestion, Config, Effects, Fabric, Input, Output, Step, Time};
+use crate::compact::CollectMap;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::membership::{ForgedGrant, LabelGrant, Members};
 use crate::message::{
@@ -219,7 +220,7 @@ impl Fabric {
     pub(crate) fn names(&self) -> std::collections::BTreeMap<NodeId, String> {
         let peers = self.peers.iter().map(|(node, peer)| (*node, &peer.name));
         let all = peers.chain([(self.config.me, &self.name)]);
-        all.filter_map(|(node, name)| Some((node, name.clone()?))).collect()
+        all.filter_map(|(node, name)| Some((node, name.clone()?))).collect_map()
     }
 
     /// Like [`Self::handle`], with the private inputs and outputs.

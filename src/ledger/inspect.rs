@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::compact::SortCompact;
 use crate::id::NodeId;
 
 use super::error::OpenError;
@@ -121,7 +122,7 @@ impl<'a> Inspector<'a> {
                 segments.push(file);
             }
         }
-        segments.sort_by_key(|segment| segment.first);
+        segments.sort_compact_by_key(|segment| segment.first);
         let start = LogStart::load(storage)?.filter(|start| start.node == node);
         // A crash may have left segments that were being deleted.
         segments.retain(|segment| start.as_ref().is_none_or(|start| segment.first >= start.first));

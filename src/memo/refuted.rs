@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Host;
+use crate::compact::SortCompact;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{Finding, ListHash, Subject, Topic};
@@ -309,7 +310,7 @@ impl Refuted {
     fn all_failures(&self, topic: Topic) -> Vec<FailedRun> {
         let all = self.all.failures.iter().chain(&self.all.unaccepted);
         let mut all: Vec<_> = all.filter(|it| it.subject.topic() == topic).copied().collect();
-        all.sort_by_key(|it| std::cmp::Reverse((it.at, it.signer)));
+        all.sort_compact_by_key(|it| std::cmp::Reverse((it.at, it.signer)));
         // A node with a label signs each one twice.
         all.dedup();
         all

@@ -37,6 +37,7 @@ use super::limits::{
     ENOUGH_PEERS, MAX_DIALS, MAX_LEARNED_ADDRS, MAX_LEARNED_ATTEMPTS, MAX_LEARNED_PER_NODE,
     MAX_UNRESPONSIVE_DIALS, OFFLINE_BACKOFF_DIVISOR, Timings,
 };
+use crate::compact::SortCompact;
 use crate::id::NodeId;
 
 /// The number of consecutive failures after which a learned address counts as unresponsive.
@@ -156,7 +157,7 @@ impl DialSchedule {
                 HostAddr::Name(_) => None,
             })
             .collect();
-        known.sort_by_key(|(last_connected, node, addr)| {
+        known.sort_compact_by_key(|(last_connected, node, addr)| {
             (!self.connected.contains_key(node), Reverse(*last_connected), *node, *addr)
         });
         known.into_iter().map(|(_, node, addr)| (node, addr)).collect()

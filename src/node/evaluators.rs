@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::builder::GpuUse;
 use super::builder::{NodeBuilder, StartError};
 use super::tool_calls::ToolCalls;
+use crate::compact::CollectMap;
 use crate::error::{EvalError, Refusal};
 #[cfg(feature = "gpu")]
 use crate::evaluator::gpu::{GpuConfig, GpuEvaluator};
@@ -65,7 +66,10 @@ impl Evaluators {
         all.extend(settings.evaluators.iter().cloned());
         Ok(Self {
             // Of two evaluators for the same engine the later one replaces the earlier one.
-            by_engine: all.into_iter().map(|evaluator| (evaluator.engine(), evaluator)).collect(),
+            by_engine: all
+                .into_iter()
+                .map(|evaluator| (evaluator.engine(), evaluator))
+                .collect_map(),
             tools,
             #[cfg(feature = "wasm")]
             wasm,
@@ -106,7 +110,10 @@ impl Evaluators {
             all.push(adapt(Arc::clone(evaluator), Arc::new(evaluate)));
         }
         Ok(Self {
-            by_engine: all.into_iter().map(|evaluator| (evaluator.engine(), evaluator)).collect(),
+            by_engine: all
+                .into_iter()
+                .map(|evaluator| (evaluator.engine(), evaluator))
+                .collect_map(),
             tools,
             #[cfg(feature = "wasm")]
             wasm,

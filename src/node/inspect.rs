@@ -16,6 +16,7 @@ use super::status::{
     AnswerCounts, FleetStatus, HolderStatus, Holders, IndexStatus, LeaseCounts, LedgerStatus,
     PeerStatus, RefusedPeer, Status, TrafficCounts,
 };
+use crate::compact::SortCompact;
 use crate::error::EvalError;
 use crate::fabric::Counters;
 use crate::id::ContentId;
@@ -133,7 +134,7 @@ impl Node {
             })
             .await?;
         let order = |it: &HolderStatus| (it.state, it.answers_in.unwrap_or(Duration::MAX));
-        holders.nodes.sort_by_key(order);
+        holders.nodes.sort_compact_by_key(order);
         Ok(holders)
     }
 

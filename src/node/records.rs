@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 
 use super::{Node, inputs};
 use crate::cassette::{Cassette, Lookup};
+use crate::compact::SortCompact;
 use crate::error::EvalError;
 use crate::fabric::{ExtendedInput, Input};
 use crate::id::{ContentId, Digest};
@@ -71,7 +72,7 @@ impl Node {
                 node.check_for_secrets(&evaluated.reply)?;
                 let cassette = node.cassette();
                 let id = resolved.request.id()?;
-                evaluated.reply.files.sort_by(|a, b| a.path.cmp(&b.path));
+                evaluated.reply.files.sort_compact_by(|a, b| a.path.cmp(&b.path));
                 let payloads =
                     evaluated.reply.payloads().map(|payload| to_ledger_blob(cassette, payload));
                 let payloads = payloads.collect::<Result<Vec<_>, _>>()?;

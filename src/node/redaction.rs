@@ -9,6 +9,8 @@ use self::escapes::occurrences;
 pub(crate) use self::leaks::Joined;
 use self::leaks::Known;
 
+use crate::compact::SortCompact;
+
 /// Removes secrets and personal details from text.
 ///
 /// The default knows values after names such as `password` and `api_key`, the values of this
@@ -297,7 +299,7 @@ fn is_surely_header(name: &str) -> bool {
 /// Replaces ranges of a text. Those that overlap count as one.
 fn replaced(text: &str, mut ranges: Vec<Range<usize>>, with: &str) -> String {
     ranges.retain(|range| !range.is_empty());
-    ranges.sort_by_key(|range| range.start);
+    ranges.sort_compact_by_key(|range| range.start);
     let (mut result, mut done) = (String::new(), 0);
     for range in ranges {
         if range.start >= done {

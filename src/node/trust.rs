@@ -12,6 +12,7 @@ use super::{FleetError, Node};
 use crate::cassette::Lookup;
 use crate::cassette::refutations::{Disagreement, Findings, Refutations, Statements};
 pub(crate) use crate::cassette::used_answers::PartAnswer;
+use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::message::{ListHash, Refutation, Subject, Topic};
@@ -352,7 +353,7 @@ impl Node {
         OwnLabels {
             of_node: self.cassette().own_label(),
             is_in_force: trust.is_some_and(|it| it.members.label(it.me).is_some()),
-            of_invitations: invitations.filter_map(|it| Some((it.id(), it.label?))).collect(),
+            of_invitations: invitations.filter_map(|it| Some((it.id(), it.label?))).collect_map(),
         }
     }
 }

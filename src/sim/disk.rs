@@ -11,6 +11,7 @@ use super::recorder::Recorder;
 use super::rng::Rng;
 use super::scenario;
 use crate::cassette::{CassetteOptions, CassetteWriter};
+use crate::compact::SortCompact;
 use crate::id::{EpochId, NodeId};
 use crate::ledger::{
     FaultyStorage, MemoryStorage, Op, OpenError, OpenParams, Recovery, Storage, StorageFile,
@@ -171,7 +172,7 @@ impl Disk {
                 }
             }
         }
-        files.sort_by(|(a, _), (b, _)| a.cmp(b));
+        files.sort_compact_by(|(a, _), (b, _)| a.cmp(b));
         files
     }
 }

@@ -15,6 +15,7 @@ use super::disk::Surviving;
 use super::rng::{Purpose, Rng};
 use super::scenario::Scenario;
 use super::span::{self, Span};
+use crate::compact::SortCompact;
 use crate::ledger::Op;
 
 /// How many of a thousand `Crash` faults are a clean shutdown instead of a power failure.
@@ -330,7 +331,7 @@ fn links_across(nodes: &[NodeIndex], neighbours: &[Vec<NodeIndex>]) -> Vec<(Node
     for other in (0..neighbours.len()).filter(|other| !inside[*other]) {
         let mut inside_peers: Vec<_> =
             neighbours[other].iter().copied().filter(|node| inside[*node]).collect();
-        inside_peers.sort_unstable_by_key(|node| order[*node]);
+        inside_peers.sort_compact_by_key(|node| order[*node]);
         links.extend(inside_peers.into_iter().map(|node| (other, node)));
     }
     links

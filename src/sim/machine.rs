@@ -20,6 +20,7 @@ use super::rng::Rng;
 use super::signatures::Key;
 use super::upkeep::FinalNode;
 use crate::cassette::{Cassette, Lookup};
+use crate::compact::CollectMap;
 use crate::fabric::Time;
 use crate::id::{ContentId, Digest, EpochId, NodeId};
 use crate::identity::Signer;
@@ -226,21 +227,21 @@ impl Machine {
             }
             _ => None,
         };
-        let observations = asked.iter().filter_map(observation).collect();
+        let observations = asked.iter().filter_map(observation).collect_map();
         // `fabric` is the node's protocol state. Its holder index has the facts from peers' logs.
         let mut facts = node.fabric.holders().facts();
         let known = self
             .followed
             .iter()
             .map(|peer| (*peer, facts.remove(&node_ids[*peer]).unwrap_or_default()))
-            .collect();
+            .collect_map();
         let removed_facts = |peer: &NodeIndex| {
             let stats = node.fabric.holders().stats_of(node_ids[*peer]);
             // Facts that the index omits on purpose: the peer denied having the answer
             // (`corrected`), enough others hold it (`redundant`), or the index was full.
             (*peer, stats.corrected + stats.redundant + stats.dropped)
         };
-        let removed_facts = self.followed.iter().map(removed_facts).collect();
+        let removed_facts = self.followed.iter().map(removed_facts).collect_map();
         let peers = node.state.connected.clone();
         // The numbers of unfinished questions and of durable ledger entries.
         let (in_flight, durable) = (node.fabric.in_flight(), cassette.ledger().durable());

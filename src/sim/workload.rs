@@ -16,6 +16,7 @@ use super::compute::{MAX_STEPS, device_class};
 use super::rng::{Purpose, Rng};
 use super::scenario::{Pattern, Scenario};
 use super::span::Span;
+use crate::compact::SortCompact;
 use crate::error::RequestError;
 use crate::id::ContentId;
 use crate::record::Resolved;
@@ -148,7 +149,7 @@ impl Workload {
             let mut files: Vec<_> = (0..scenario.workspaces.files).collect();
             files_rng.shuffle(&mut files);
             files.truncate(1 + files_rng.index(MAX_FILES));
-            files.sort_unstable();
+            files.sort_compact();
             ask.reads = files;
         }
         plan

@@ -36,6 +36,7 @@ use super::tape::Tape;
 use super::variants::{self, outer};
 use super::{NoAnswer, Tool};
 use crate::client::policy::Plan;
+use crate::compact::CollectMap;
 use crate::error::{EvalError, LimitHit, NotHeld};
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest};
@@ -428,7 +429,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let fingerprint = workspace.fingerprint(&dependency);
             (dependency, fingerprint)
         };
-        let read_all = move || dependencies.into_iter().map(with_fingerprint).collect();
+        let read_all = move || dependencies.into_iter().map(with_fingerprint).collect_large_map();
         let mut fingerprints: Fingerprints = self.host.blocking(read_all).await?;
         if !self.workspace.unknown_variables().is_empty() {
             // The program that runs the tool sends them, and asks again.

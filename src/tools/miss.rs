@@ -15,6 +15,7 @@ use super::call::command;
 use super::question::Question;
 use super::workspace::elsewhere;
 use super::{Tool, Workspace};
+use crate::compact::SortCompact;
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::memo::dependency::{Dependency, NESTED_TOOL};
@@ -162,7 +163,8 @@ impl<A, T, E> Tool<A, T, E> {
     ) -> Result<Option<Nearest>, EvalError> {
         let (copies, kind) = (self.host.argument_copies(), question.request.kind());
         let mut recent = self.host.blocking(move || recent_calls(&copies, &kind)).await?;
-        recent.sort_by_key(|(_, arguments)| std::cmp::Reverse(similarity(arguments, wanted)));
+        recent
+            .sort_compact_by_key(|(_, arguments)| std::cmp::Reverse(similarity(arguments, wanted)));
         for (id, arguments) in recent {
             if self.host.record_of(id).await?.is_some() {
                 return Ok(Some(Nearest { id, arguments, differs: vec!["arguments".to_owned()] }));

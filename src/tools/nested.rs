@@ -19,6 +19,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::workspace::{Workspace, elsewhere};
+use crate::compact::SortCompact;
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{COMMAND_INPUTS, Dependency};
 use crate::memo::fingerprint::tagged;
@@ -178,7 +179,7 @@ impl UsedAnswers {
             executable: false,
             data: Payload::Inline(bytes.into()),
         });
-        reply.files.sort_by(|one, other| one.path.cmp(&other.path));
+        reply.files.sort_compact_by(|one, other| one.path.cmp(&other.path));
     }
 
     /// An id for a question together with these answers. A pure tool has one result for it.

@@ -21,6 +21,7 @@ use super::identity::Identity;
 use super::question::{MAX_CHAIN_LEN, Question};
 use super::run::record;
 use super::{Host, NoAnswer, Tool, Workspace};
+use crate::compact::CollectMap;
 use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{Dependency, Fingerprints};
@@ -269,7 +270,7 @@ fn dependencies_of(record: &Record) -> Fingerprints {
         (Dependency { kind: RootKind::Reply, name: id.to_string() }, answer)
     };
     let upstream = record.upstream.iter().map(|upstream| reply(upstream.request, upstream.answer));
-    roots.chain(upstream).chain([reply(record.request, record.answer())]).collect()
+    roots.chain(upstream).chain([reply(record.request, record.answer())]).collect_large_map()
 }
 
 fn value_of(reply: &Reply) -> Bytes {

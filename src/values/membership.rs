@@ -47,6 +47,7 @@ use self::notes::{Kind, LATE, Note, SHORT_LIVED, end_of};
 #[cfg(feature = "net")]
 pub(crate) use self::trust::REVOCATION_DELAY_MICROS;
 pub use self::trust::Trust;
+use crate::compact::{CollectMap, SortCompact};
 use crate::id::NodeId;
 use crate::identity::{Signature, Signer, Verifier};
 use crate::limits::MAX_GRANTS;
@@ -482,7 +483,7 @@ impl Members {
         let is_banned =
             |node| replicated_grant(founder, node).is_some_and(|grant| grant.role.is_none());
         let founder_admission = Admission { role: Role::Member, invited_by: founder };
-        let mut admissions = BTreeMap::from([(founder, founder_admission)]);
+        let mut admissions = [(founder, founder_admission)].into_iter().collect_map();
         // `members[next..]` is the queue of the search.
         let mut members = vec![founder];
         let mut next = 0;
@@ -536,7 +537,7 @@ impl Members {
         if self.grants.len() <= MAX_GRANTS {
             return;
         }
-        let ranks: BTreeMap<_, _> = members.iter().zip(0..).map(|(by, rank)| (*by, rank)).collect();
+        let ranks = members.iter().zip(0..).map(|(by, rank)| (*by, rank)).collect_map();
         let my_inviter = self.admissions.get(&me).map(|admission| admission.invited_by);
         let mut seen_per_signer = BTreeMap::<NodeId, usize>::new();
         let mut by_priority = Vec::with_capacity(self.grants.len());
@@ -550,7 +551,7 @@ impl Members {
             by_priority.push((!is_protected, *count, rank, key));
             *count += 1;
         }
-        by_priority.sort_unstable();
+        by_priority.sort_compact();
         let dropped: BTreeSet<GrantKey> =
             by_priority.split_off(MAX_GRANTS).into_iter().map(|(.., key)| key).collect();
         self.grants.retain(|key, _| !dropped.contains(key));

@@ -6,6 +6,7 @@
 
 pub mod bao;
 pub(crate) mod canonical;
+pub(crate) mod compact;
 pub mod error;
 pub mod eval;
 pub mod id;

@@ -27,6 +27,7 @@ pub(crate) use self::route::RouteStep;
 pub(crate) use self::trace::{NESTED, NESTED_TOOL, RESULT_ENCODING};
 pub use self::trace::{Root, RootKind, Trace};
 use crate::canonical;
+use crate::compact::SortCompact;
 use crate::error::LimitHit;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_OUTPUT_FILES, MAX_RECORD};
@@ -269,7 +270,7 @@ impl Record {
     #[must_use]
     pub fn observe(metadata: Observation, reply: &Reply, producer: NodeId) -> Self {
         let mut files: Vec<_> = reply.files.iter().collect();
-        files.sort_by(|a, b| a.path.cmp(&b.path));
+        files.sort_compact_by(|a, b| a.path.cmp(&b.path));
         let blobs: Vec<_> = reply
             .stdout
             .iter()
@@ -292,7 +293,7 @@ impl Record {
         let stdout = reply.stdout.as_ref().map(|_| next_blob());
         let stderr = reply.stderr.as_ref().map(|_| next_blob());
         let mut files: Vec<_> = reply.files.iter().collect();
-        files.sort_by(|a, b| a.path.cmp(&b.path));
+        files.sort_compact_by(|a, b| a.path.cmp(&b.path));
         let file_ref = |file: &OutputFile| FileRef {
             path: file.path.clone(),
             executable: file.executable,

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
+use crate::compact::SortCompact;
 use crate::id::Digest;
 pub use crate::payload::{BlobRef, Payload};
 #[cfg(feature = "cli")]
@@ -221,7 +222,7 @@ pub(crate) fn answer_digest<'a>(
     files: impl Iterator<Item = (&'a RelPath, bool, BlobRef)>,
 ) -> Digest {
     let mut files: Vec<_> = files.collect();
-    files.sort_unstable_by_key(|(path, ..)| *path);
+    files.sort_compact_by_key(|(path, ..)| *path);
     let bytes = postcard::to_stdvec(&(status, stdout, files))
         .expect("plain values into memory always encode");
     Digest::from_bytes(

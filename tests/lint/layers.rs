@@ -12,6 +12,7 @@ use std::process::Command;
 const VALUES: &[&str] = &[
     "limits",
     "canonical",
+    "compact",
     "id",
     "payload",
     "request",

@@ -471,7 +471,7 @@ def test_a_dispatch_in_parts_needs_one_of_the_uniforms():
     inputs = {"x": [1]} | {f"u{n}": n for n in range(12)}
     text = shader(body="if id.x == 0 { y[0] = x[0] + u11; }", more=more, size="1")
     assert evalmesh.gpu(text, inputs, {"y": 1}, grid=1)["y"].tolist() == [12]
-    with pytest.raises(evalmesh.Error, match="uniform buffers.*in parts.* 13"):
+    with pytest.raises(evalmesh.Error, match="uniform buffers.*in pieces.* 13"):
         evalmesh.gpu(text, inputs, {"y": 1}, grid=65_536)
 
 

@@ -14,6 +14,7 @@ use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, overview, print_text, runtime};
 use crate::commands::agents::AgentsDir;
 use crate::commands::explain;
+use crate::compact::SortCompact;
 use crate::error::EvalError;
 use crate::memo::{FLAKY, refuted};
 use crate::node::activity::{ActivityCall, Model, ModelTally, SavedCommand, Savings};
@@ -149,5 +150,5 @@ fn add_savings(savings: &mut Savings, data_dir: &Path) {
         hits: row.hits,
         saved_ms: row.saved_ms,
     }));
-    savings.commands.sort_by_key(|row| std::cmp::Reverse(row.saved_ms));
+    savings.commands.sort_compact_by_key(|row| std::cmp::Reverse(row.saved_ms));
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 use super::text::{self, one_line};
 use crate::cli::note;
 use crate::commands::{Outcome, Question};
+use crate::compact::SortCompact;
 
 /// A folder in the data directory. It has a file of the names told for each list of `variables`.
 const TOLD: &str = "withheld";
@@ -25,7 +26,7 @@ pub(super) fn note_after(outcome: &Outcome, question: &Question, data_dir: &Path
     let for_tools = question.unlisted_among(&outcome.tool_variables);
     if outcome.status != 0 && outcome.signal.is_none() {
         let mut names = question.unlisted_variables();
-        names.sort_by_key(|name| !for_tools.contains(name));
+        names.sort_compact_by_key(|name| !for_tools.contains(name));
         return note_withheld(&names);
     }
     note_withheld(&for_tools);

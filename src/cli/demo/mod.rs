@@ -32,6 +32,7 @@ use self::batch::{Question, new_question, questions};
 use self::fleet::{NodeProcess, wait_until_stored, wait_until_synced};
 use crate::cli::{Failure, exit, note, print_text, runtime};
 use crate::client::Host;
+use crate::compact::CollectMap;
 use crate::eval::{Answer, Origin};
 use crate::id::NodeId;
 use crate::membership::Role;
@@ -257,7 +258,7 @@ fn summary(rows: &[Row]) -> String {
         .iter()
         .filter(|row| row.origin == Origin::Computed)
         .map(|row| (&row.question, row.took))
-        .collect();
+        .collect_map();
     let hits = rows.iter().filter(|row| row.origin != Origin::Computed);
     let saved: Duration = hits
         .filter_map(|row| cost.get(&row.question).map(|cost| cost.saturating_sub(row.took)))

@@ -22,6 +22,7 @@ use crate::cli::names::{Names, last_seen, version};
 use crate::cli::node_args::running_node;
 use crate::cli::output::new_table;
 use crate::cli::{DataDir, Failure, Format, exit, fleet, note, print_text, runtime};
+use crate::compact::CollectMap;
 use crate::id::{ContentId, NodeId};
 use crate::membership::Role;
 use crate::node::activity::{ActivityCall, BUCKET_KEY_ROLE, MachineRole};
@@ -89,7 +90,7 @@ pub(crate) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
             node.call(calls::activity(&ActivityCall::Roles)).await.unwrap_or_default();
         Ok::<_, ClientError>((status, absent, Names::ask(&node).await?, roles))
     })?;
-    let roles: Roles = roles.into_iter().map(|role| (role.node.0, role)).collect();
+    let roles: Roles = roles.into_iter().map(|role| (role.node.0, role)).collect_map();
     let is_key = |it: &&MachineRole| args.all && it.role == BUCKET_KEY_ROLE;
     for key in roles.values().filter(is_key) {
         let node = key.node.0;

@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 
 use super::files::Files;
+use crate::compact::SortCompact;
 use crate::id::{ContentId, Digest};
 use crate::limits::MAX_RECORD;
 use crate::record::{Record, Trace};
@@ -83,7 +84,7 @@ pub(super) fn encode(record: &Record, reply: &Reply) -> io::Result<Vec<Bytes>> {
     let head = [&len[..], Digest::of(&encoded).as_bytes(), &call, &encoded].concat();
 
     let mut files: Vec<_> = reply.files.iter().collect();
-    files.sort_by_key(|file| &file.path);
+    files.sort_compact_by_key(|file| &file.path);
     let mut pieces = vec![head.into()];
     for payload in reply.stdout.iter().chain(&reply.stderr).chain(files.iter().map(|it| &it.data)) {
         pieces.push(payload.bytes().ok_or(io::ErrorKind::InvalidInput)?.clone());

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::Files;
 use super::{CLAIMS, Directory};
+use crate::compact::SortCompact;
 
 const USAGE_FILE: &str = "usage";
 const DAY: Duration = Duration::from_hours(24);
@@ -58,7 +59,7 @@ impl Directory {
         remove_older(&self.statements, STATEMENT_DAYS, now)?;
         // A killed process leaves the file of its claim.
         remove_older(&self.root.create_subdirectory(CLAIMS)?, 1, now)?;
-        entries.sort_unstable();
+        entries.sort_compact();
         let mut used: u64 = entries.iter().map(|entry| entry.bytes).sum();
         for entry in entries {
             if used <= target {

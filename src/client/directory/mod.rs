@@ -25,6 +25,7 @@ use bytes::Bytes;
 pub(crate) use self::counts::Counts;
 use self::entries::EntryFile;
 pub(crate) use self::files::Files;
+use crate::compact::SortCompact;
 use crate::error::{EvalError, NotHeld};
 use crate::eval::{Answer, Origin};
 use crate::evaluator::{Done, Evaluated};
@@ -266,7 +267,7 @@ impl Directory {
         let files = self.entries.names()?.flat_map(|name| EntryFile::open(&self.entries, &name));
         let mut records: Vec<_> =
             files.filter(|file| file.call == call).flat_map(|mut file| file.record()).collect();
-        records.sort_unstable_by_key(|record| std::cmp::Reverse(record.observed_at));
+        records.sort_compact_by_key(|record| std::cmp::Reverse(record.observed_at));
         Ok(records)
     }
 

@@ -23,6 +23,7 @@ use super::locations::{Location, portable_text};
 use super::question::{MAX_HASHED_BYTES, Question};
 use super::{package_scope, search_path, variables};
 use crate::commands::config::patterns::Glob;
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::entry::Key;
@@ -297,7 +298,7 @@ impl Input {
             }
         };
         let named = question.env.iter().filter(|(name, _)| is_named(name));
-        let named: BTreeMap<_, _> = named.map(|(name, value)| (name, value)).collect();
+        let named = named.map(|(name, value)| (name, value)).collect_map();
         let add = |key: Key, (name, value): (&OsString, _)| {
             key.with(name.as_bytes()).and(variables::fingerprint(Some(value), &question.dirs))
         };

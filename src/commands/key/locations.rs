@@ -9,6 +9,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::compact::SortCompact;
 use crate::memo::state::BaseDirs;
 
 /// A directory whose path differs between checkouts.
@@ -54,7 +55,7 @@ pub(crate) fn split(text: &[u8], dirs: &BaseDirs) -> Vec<(Range<usize>, Option<L
         found.extend(ranges.filter(is_whole).map(|range| (range, location)));
     }
     // The workspace goes first, because it is often inside the home directory.
-    found.sort_by_key(|(range, location)| (range.start, *location));
+    found.sort_compact_by_key(|(range, location)| (range.start, *location));
     let (mut pieces, mut end) = (Vec::new(), 0);
     for (range, location) in found {
         if range.start >= end {

@@ -27,6 +27,7 @@ use crate::commands::config::patterns::{Glob, any_matches};
 use crate::commands::config::profile;
 use crate::commands::config::profile::Profile;
 use crate::commands::config::project::{Project, SettingsError};
+use crate::compact::SortCompact;
 use crate::id::Digest;
 use crate::memo::contents::file_hash;
 use crate::memo::entry::Key;
@@ -374,7 +375,7 @@ impl Question {
         // Every shell sets these by itself.
         names.retain(|name| name != "PWD" && !SHELL_VARIABLES.contains(&name.as_str()));
         names.retain(|name| name != crate::node::bucket_calls::BUCKET_KEY_VAR);
-        names.sort_by_cached_key(|name| (self.project.profiles().is_ambient(name), name.clone()));
+        names.sort_compact_by_key(|name| (self.project.profiles().is_ambient(name), name.clone()));
         names
     }
 

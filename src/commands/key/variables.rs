@@ -20,6 +20,7 @@ use crate::client::Redaction;
 use crate::commands::agents::shell;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::Profiles;
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::memo::entry::Key;
 use crate::memo::state::BaseDirs;
@@ -56,7 +57,7 @@ impl Variables {
             let counts = profiles.iter().any(|profile| any_matches(&profile.ambient_if_set, &name));
             (counts && !value.is_empty()).then(|| (name, Digest::of(b"set")))
         };
-        Self(env.iter().filter_map(keyed).collect())
+        Self(env.iter().filter_map(keyed).collect_map())
     }
 
     pub(crate) fn add_setting(&mut self, name: &str, value: &[u8]) {

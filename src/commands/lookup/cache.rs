@@ -39,6 +39,7 @@ use crate::commands::key::streams::Streams;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::record::answer::{Answer, Manifest, input_of_failures};
+use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
@@ -306,7 +307,7 @@ impl<'a> Cache<'a> {
                     && (self.question.embedding.is_some() || self.question.part.is_some())
                 {
                     let known = |input: Input| (input.clone(), self.fingerprints[&input]);
-                    let inputs = inputs.into_iter().map(known).collect();
+                    let inputs = inputs.into_iter().map(known).collect_large_map();
                     self.used = Some(Used { id: entry.id, reply: reply.clone(), list, inputs });
                 }
                 return Ok(Some((entry.id, reply)));

@@ -9,6 +9,7 @@ use crate::client::Host;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::question::Question;
 use crate::commands::workspace::history::History;
+use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::node::trust::PartAnswer;
@@ -71,7 +72,7 @@ impl Notes {
             let earlier = self.files.get(&name).and_then(|it| it.answer.or(it.earlier));
             (name, FileNote { earlier, ..note })
         };
-        Self { conflict, files: files.into_iter().take(MAX_FILES).map(with_earlier).collect() }
+        Self { conflict, files: files.into_iter().take(MAX_FILES).map(with_earlier).collect_map() }
     }
 
     /// The last pass of each file.

@@ -19,6 +19,7 @@ use crate::commands::key::input;
 use crate::commands::key::question::Question;
 use crate::commands::workspace::git;
 use crate::commands::workspace::rules::{PathKind, Rules};
+use crate::compact::SortCompact;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::entry::{Entry, Key, decode, encode};
@@ -204,7 +205,7 @@ pub(crate) fn project_files(question: &Question) -> Digest {
         let walk = walk.filter_entry(|entry| !is_hidden(entry) && is_own(entry.path()));
         walk.flatten().take(MAX_COMPARED_FILES).map(walkdir::DirEntry::into_path).collect()
     };
-    files.sort();
+    files.sort_compact();
     let mut key = Key::new("project");
     for path in files.iter().take(MAX_COMPARED_FILES).filter(|path| is_own(path)) {
         let Some(file) = path.symlink_metadata().ok().filter(std::fs::Metadata::is_file) else {

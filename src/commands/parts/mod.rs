@@ -53,6 +53,7 @@ use super::workspace::history::{CheapParts, History};
 use super::workspace::origins::Origins;
 use super::{now, with_probability};
 use crate::client::Host;
+use crate::compact::SortCompact;
 use crate::id::Digest;
 use crate::memo::refuted::UsedPart;
 use crate::observe::{Access, EventSink, Hold, Untracked};
@@ -197,7 +198,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.history.save_cheap_parts(&self.cheap);
         let Store { used, flaky, mut uncached, differing_files, lost, .. } = self.store;
         // Only the first few are shown.
-        uncached.sort_by_key(|(_, why)| why.is_routine());
+        uncached.sort_compact_by_key(|(_, why)| why.is_routine());
         Tally { uncached, differing_files, lost, used, has_flaky: flaky > 0, ..self.tally }
     }
 

@@ -35,6 +35,7 @@ use crate::commands::workspace::disk::is_disk_full;
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::history::History;
 use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::memo::refuted::{Start, Supplier, UsedPart};
 use crate::memo::state::BaseDirs;
@@ -242,7 +243,7 @@ fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Input
             && path.is_file()
     };
     let stamp = |path: &PathBuf| Input::at(Kind::Stamp, path, &question.dirs).now(&question.dirs);
-    logs.iter().filter(is_named).map(stamp).collect()
+    logs.iter().filter(is_named).map(stamp).collect_large_map()
 }
 
 /// Replaces the input for a file with one for its type, or for the existence of `.git`.

@@ -25,6 +25,7 @@ use crate::commands::reasons::unrecordable::{MAX_WRITTEN_BYTES, MAX_WRITTEN_FILE
 use crate::commands::watcher::{Changed, Observed};
 use crate::commands::workspace::origins::Origin;
 use crate::commands::workspace::owner::Owner;
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 use crate::observe::{self, Opened};
@@ -163,7 +164,7 @@ pub(crate) fn sources_of_times(changes: &[Change], observed: &Observed, dirs: &B
     };
     let restored: HashSet<_> = changes.iter().filter_map(restored_time).collect();
     let same = observed.found_times.iter().filter(|(_, time)| restored.contains(&seconds(*time)));
-    same.map(|(path, time)| Input::modified_at(path, *time, dirs)).collect()
+    same.map(|(path, time)| Input::modified_at(path, *time, dirs)).collect_large_map()
 }
 
 fn seconds(time: SystemTime) -> Option<u64> {

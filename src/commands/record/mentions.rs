@@ -34,6 +34,7 @@ use crate::commands::watcher::Observed;
 use crate::commands::watcher::output::Printed;
 use crate::commands::workspace::git::is_setting;
 use crate::commands::workspace::rules::Rules;
+use crate::compact::CollectMap;
 use crate::memo::state::BaseDirs;
 
 /// Any program may contain a shorter name by chance.
@@ -153,8 +154,8 @@ pub(crate) fn find(
     found.extend(values_in(question, &produced));
     found.extend(search_path_in(&observed.inputs, &shared[..shared.len() - 1]));
     Ok(Mentions {
-        inputs: found.into_iter().map(|input| input.now(dirs)).collect(),
-        for_replay: for_replay.into_iter().map(|input| input.now(dirs)).collect(),
+        inputs: found.into_iter().map(|input| input.now(dirs)).collect_large_map(),
+        for_replay: for_replay.into_iter().map(|input| input.now(dirs)).collect_large_map(),
         only_probed: names.probed.into_values().flatten().collect(),
     })
 }

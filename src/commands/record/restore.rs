@@ -27,6 +27,7 @@ use crate::commands::reasons::unreplayable::Unreplayable;
 use crate::commands::workspace::origins::{Origin, Origins};
 use crate::commands::workspace::owner::SET_GROUP_BIT;
 use crate::commands::workspace::staleness::Staleness;
+use crate::compact::SortCompact;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 use crate::observe::{self, Change as Event, Opened};
@@ -213,7 +214,7 @@ impl<'a> Plan<'a> {
     pub(crate) fn set_times(&self, first: Option<SystemTime>) {
         let mut files: Vec<_> =
             self.files.iter().filter(|(_, file)| Some(file.modified) >= first).collect();
-        files.sort_by_key(|(_, file)| file.modified);
+        files.sort_compact_by_key(|(_, file)| file.modified);
         let mut last: Option<(SystemTime, SystemTime)> = None;
         for (path, file) in
             files.into_iter().filter(|(path, file)| !path.is_symlink() && !file.keeps_time)

@@ -12,6 +12,7 @@ use super::{Exposure, FastMap, Watcher, exists};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::memo::state::{self, BaseDirs};
 
@@ -58,7 +59,7 @@ impl BuiltCaches {
     /// The inputs for such files as they were, for an answer that is in doubt.
     pub(super) fn lost_stamps(&self, dirs: &BaseDirs) -> Inputs {
         let stamps = self.kept_then_changed.iter();
-        stamps.map(|(path, stamp)| (Input::at(Kind::Stamp, path, dirs), *stamp)).collect()
+        stamps.map(|(path, stamp)| (Input::at(Kind::Stamp, path, dirs), *stamp)).collect_large_map()
     }
 
     fn is_seen_by_tool(&self, path: &Path) -> bool {

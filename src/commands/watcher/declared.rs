@@ -10,6 +10,7 @@ use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::key::question::Question;
 use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::compact::CollectMap;
 
 /// Fingerprints the declared files and the executable. Fails if a pattern matches no file: it is
 /// probably mistyped, and the answer would outlive every edit.
@@ -29,7 +30,7 @@ pub(crate) fn inputs(question: &Question, globs: &[Glob]) -> Result<Inputs, Unre
         let target = path.canonicalize().ok().filter(|_| path.is_symlink());
         inputs.extend(target.iter().chain([&path]).map(|it| Input::at(Kind::State, it, dirs)));
     }
-    Ok(inputs.into_iter().map(|input| input.now(dirs)).collect())
+    Ok(inputs.into_iter().map(|input| input.now(dirs)).collect_large_map())
 }
 
 /// Checks after the run that the inputs are still the same, and returns them in place of an

@@ -52,6 +52,7 @@ use crate::commands::watcher::output::Output;
 use crate::commands::workspace::git;
 use crate::commands::workspace::origins::{Generated, Origin};
 use crate::commands::workspace::rules::PathKind;
+use crate::compact::CollectMap;
 use crate::memo::refuted::UsedPart;
 
 /// What a command did.
@@ -385,7 +386,7 @@ impl Watcher<'_> {
         let used = used.filter(|path| is_needed(path) || is_doubted(path));
         let dirs = &self.question.dirs;
         let stamps = left.chain(used).map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs));
-        let mut stamps = stamps.collect();
+        let mut stamps = stamps.collect_large_map();
         // `touch build.rs` asks for a new build, whose script may look at the clock.
         let is_product = |path: &PathBuf| is_needed(path) && self.built_caches.is_locked(path);
         if self.question.part.is_none() && self.cache_files.iter().any(is_product) {

@@ -8,6 +8,7 @@ use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::reasons::no_part::NoPart;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::workspace::rules::PathKind;
+use crate::compact::CollectMap;
 use crate::observe::{Access, EventSink};
 
 /// The extensions of what Node reads while it starts: libraries, certificates and settings.
@@ -97,7 +98,7 @@ impl Watcher<'_> {
         let made = self.changed.iter().filter(|_| self.question.test_file().is_some());
         let made = made.filter(|(_, it)| input::is_absent(it.before));
         made.map(|(path, it)| (Input::at(Kind::Existence, path, &self.question.dirs), it.before))
-            .collect()
+            .collect_large_map()
     }
 
     /// Why a test file that has changed more than temporary files is not cached. Another file may

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::key::question::Question;
 use crate::commands::key::variables::Variables;
+use crate::compact::{CollectMap, SortCompact};
 use crate::id::Digest;
 use crate::memo::state::{self, BaseDirs, SEPARATOR};
 
@@ -37,8 +38,9 @@ impl Clues {
         let of_kind = |kind| inputs.iter().filter(move |(input, _)| input.kind == kind);
         // The project's own folders are less deep than those of installed packages.
         let mut listed: Vec<_> = of_kind(Kind::Listing).collect();
-        listed.sort_by_key(|(input, _)| question.dirs.path(&input.name).components().count());
-        listed.sort_by_key(|(input, _)| input.is_outside());
+        listed
+            .sort_compact_by_key(|(input, _)| question.dirs.path(&input.name).components().count());
+        listed.sort_compact_by_key(|(input, _)| input.is_outside());
         let mut count = 0;
         let listings = listed.into_iter().map(|(it, sum)| (*sum, names(it, &question.dirs)));
         let listings = listings.take_while(|(_, names)| {
@@ -48,8 +50,8 @@ impl Clues {
         let run = OfRun {
             key: question.key(),
             variables: question.variables.clone(),
-            mentioned: of_kind(Kind::Variable).map(|(it, sum)| (it.clone(), *sum)).collect(),
-            listings: listings.collect(),
+            mentioned: of_kind(Kind::Variable).map(|(it, sum)| (it.clone(), *sum)).collect_map(),
+            listings: listings.collect_map(),
         };
         self.0.retain(|other| *other != run);
         self.0.push_front(run);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::commands::key::identity::Identity;
 use crate::commands::key::{confinement, search_path, variables};
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 
@@ -33,7 +34,7 @@ impl Environment {
         let env = env.iter().filter_map(|(name, it)| Some((name.to_str()?.to_owned(), it.clone())));
         let all = env.chain(added.map(|added| (ADDED_PATH.to_owned(), added)));
         let all = all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs)));
-        Self(all.collect()).with_arguments(args, dirs)
+        Self(all.collect_map()).with_arguments(args, dirs)
     }
 
     /// Adds the assignments and the files of settings on a command line.

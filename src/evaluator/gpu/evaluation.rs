@@ -18,6 +18,7 @@ use super::limits::{GpuLimits, MAX_STEPS};
 use super::program::{Binding, GpuProgram};
 use super::shader::check_nesting;
 use super::worker::protocol::Command;
+use crate::compact::SortCompact;
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::evaluator::Job;
 use crate::limits::MAX_PAYLOAD;
@@ -115,7 +116,7 @@ impl Evaluation {
                 reply.files.push(OutputFile { path, executable: false, data });
             }
         }
-        reply.files.sort_by(|one, other| one.path.cmp(&other.path));
+        reply.files.sort_compact_by(|one, other| one.path.cmp(&other.path));
         Ok(reply)
     }
 }

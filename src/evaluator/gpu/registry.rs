@@ -26,6 +26,7 @@ use super::queue::{DeviceQueue, PendingJob, QueueConfig};
 use super::report::{AdapterFacts, DeviceReport, Devices, Speed};
 use super::worker::{Worker, WorkerConfig};
 use super::{ABI, VERSION};
+use crate::compact::SortCompact;
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::evaluator::{Done, Evaluator, Job};
@@ -389,8 +390,8 @@ impl DeviceRegistry {
         // Devices are ranked by their throughput in an integer hashing benchmark.
         let by_speed =
             |speed: Option<Speed>| std::cmp::Reverse(speed.map_or(0, |speed| speed.hashed));
-        devices.devices.sort_by_key(|device| (!device.is_sound(), by_speed(device.speed)));
-        queues.sort_by_key(|queue| by_speed(queue.report().speed));
+        devices.devices.sort_compact_by_key(|device| (!device.is_sound(), by_speed(device.speed)));
+        queues.sort_compact_by_key(|queue| by_speed(queue.report().speed));
         (devices, queues)
     }
 
@@ -481,7 +482,7 @@ impl DeviceRegistry {
             devices.trouble = Some(format!("a driver fails to list its devices: {why}"));
             return (self.worker_config.clone(), Vec::new());
         }
-        adapters.sort();
+        adapters.sort_compact();
         (config_for(&working_manifests).unwrap_or_else(|| self.worker_config.clone()), adapters)
     }
 }

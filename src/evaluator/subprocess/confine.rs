@@ -25,6 +25,8 @@ use seccompiler::{
     SeccompRule,
 };
 
+use crate::compact::CollectMap;
+
 /// The Landlock version whose access rights are restricted. An older kernel restricts the subset
 /// that it supports.
 const LANDLOCK_ABI: ABI = ABI::V6;
@@ -175,7 +177,7 @@ type Rules = BTreeMap<libc::c_long, Vec<SeccompRule>>;
 
 /// Rules for these system calls, whatever their arguments are.
 fn rules_for(calls: &[libc::c_long]) -> Rules {
-    calls.iter().map(|call| (*call, Vec::new())).collect()
+    calls.iter().map(|call| (*call, Vec::new())).collect_map()
 }
 
 /// A rule that compares the first argument of a system call with `value`.

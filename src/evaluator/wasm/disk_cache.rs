@@ -24,6 +24,7 @@ use super::cache_report::{Counters, Miss};
 use super::limits::MAX_ARTIFACT_BYTES;
 use super::native_code::{self, Compiled};
 use super::validate::ProgramInfo;
+use crate::compact::SortCompact;
 use crate::id::Digest;
 use crate::private_files;
 
@@ -201,7 +202,7 @@ impl DiskCache {
                 Some((metadata.modified().ok()?, metadata.len(), entry.path()))
             })
             .collect();
-        files.sort();
+        files.sort_compact();
         let mut bytes: u64 = files.iter().map(|(_, len, _)| len).sum();
         for (_, len, path) in files {
             if bytes <= self.config.bytes {

@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 use super::waiter::Waiter;
 use super::{Fetch, Flight};
+use crate::compact::SortCompact;
 use crate::eval::Origin;
 use crate::fabric::peer::Peer;
 use crate::fabric::time::TimerKey;
@@ -101,7 +102,9 @@ impl Fabric {
         }
         let accept = flight.accept.clone();
         // Peers whose own answers the callers accept come first.
-        holders.sort_by_key(|it| (!self.is_source(&accept, *it), self.holder_rank(step.now, *it)));
+        holders.sort_compact_by_key(|it| {
+            (!self.is_source(&accept, *it), self.holder_rank(step.now, *it))
+        });
         // The index does not say which holder has a copy of the answer with a label.
         if !self.wants_label(&accept) {
             holders.truncate(MAX_HOLDERS_ASKED);
@@ -121,8 +124,9 @@ impl Fabric {
             holders = self.live_peers().collect();
             // So slight a chance is not worth waiting for a silent peer.
             holders.retain(|peer| self.liveness(step.now, *peer) == Liveness::Alive);
-            holders
-                .sort_by_key(|it| (!self.is_source(&accept, *it), self.holder_rank(step.now, *it)));
+            holders.sort_compact_by_key(|it| {
+                (!self.is_source(&accept, *it), self.holder_rank(step.now, *it))
+            });
             holders.truncate(MAX_ASKED_CACHED_ONLY);
         }
         // Give the best holder time to respond before the answer is also computed locally.

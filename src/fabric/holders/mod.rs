@@ -35,6 +35,7 @@ use self::runs::Runs;
 pub use self::stats::{IndexStats, LogStats};
 use self::table::Table;
 use super::segment::key;
+use crate::compact::CollectMap;
 use crate::id::NodeId;
 use crate::limits::{MAX_LOGS, SEGMENT};
 use crate::message::EpochStart;
@@ -266,7 +267,7 @@ impl HolderIndex {
             keys.dedup();
             (log.node, keys)
         });
-        sorted.collect()
+        sorted.collect_map()
     }
 
     /// The keys known of one node; see [`Self::facts`].

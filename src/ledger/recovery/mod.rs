@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::compact::SortCompact;
 use crate::id::NodeId;
 
 use self::tail::{Tail, is_zero};
@@ -245,7 +246,7 @@ impl Replay<'_> {
             }
             candidates.push(Candidate { name, first, file, len, header });
         }
-        candidates.sort_by_key(|candidate| candidate.first);
+        candidates.sort_compact_by_key(|candidate| candidate.first);
         Ok(candidates)
     }
 

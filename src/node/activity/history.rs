@@ -11,6 +11,7 @@ use smol_str::SmolStr;
 
 use super::lookup::{Credit, Hex, Kind, Lookup, Outcome, Reason, Source};
 use super::millis;
+use crate::compact::{CollectMap, SortCompact};
 use crate::id::ContentId;
 use crate::private_files;
 
@@ -243,7 +244,7 @@ impl History {
         let named = misses.map(|miss| (miss.id, &miss.name));
         let named = named.chain(commands.values().map(|usage| (usage.id, &usage.name)));
         let named: BTreeMap<_, _> =
-            named.filter_map(|(id, name)| Some((id?.0, name.clone()))).collect();
+            named.filter_map(|(id, name)| Some((id?.0, name.clone()))).collect_map();
         let lines: Vec<_> = ids.iter().filter_map(|id| named.get(id)).collect();
         commands.retain(|name, _| !lines.contains(&name));
         self.misses.retain(|miss| miss.kind != Kind::Command || !lines.contains(&&miss.name));
@@ -260,7 +261,7 @@ impl History {
     /// The names whose misses took longest.
     pub(super) fn costliest(&self) -> Vec<Usage> {
         let mut all: Vec<_> = self.names.values().flat_map(BTreeMap::values).collect();
-        all.sort_by(|a, b| {
+        all.sort_compact_by(|a, b| {
             let (a, b) = (&a.tally, &b.tally);
             b.spent_ms.total_cmp(&a.spent_ms).then(b.saved_ms.total_cmp(&a.saved_ms))
         });

@@ -13,6 +13,7 @@ use super::history::{Miss, Tally, Usage};
 use super::lookup::{Hex, Kind};
 use super::roles::MachineRole;
 use super::{OUTPUT_TAIL_BYTES, is_current, millis};
+use crate::compact::{CollectMap, SortCompact};
 use crate::id::{ContentId, NodeId};
 use crate::ledger::{Compactor, disk_space};
 use crate::membership::Role;
@@ -205,7 +206,7 @@ impl Node {
         let status = self.status_without_ended().await;
         let names = self.names().await;
         let roles = self.roles().await;
-        let roles: BTreeMap<_, _> = roles.into_iter().map(|it| (it.node.0, it)).collect();
+        let roles = roles.into_iter().map(|it| (it.node.0, it)).collect_map();
         let machine = |node: NodeId, state, role| Machine {
             node: Hex(node),
             name: names.get(&node).cloned().or_else(|| roles.get(&node)?.name.clone()),
@@ -278,7 +279,7 @@ impl Node {
                 output: command.output.clone(),
             });
         }
-        runs.sort_by(|a, b| b.running_ms.total_cmp(&a.running_ms));
+        runs.sort_compact_by(|a, b| b.running_ms.total_cmp(&a.running_ms));
         runs
     }
 

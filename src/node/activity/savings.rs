@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::history::{History, ModelUsage};
 use super::lookup::Kind;
+use crate::compact::{CollectMap, SortCompact};
 
 /// Precedes a command line in the row for its cached parts.
 pub(crate) const PARTS_OF: &str = "parts of ";
@@ -66,7 +67,7 @@ impl Savings {
             });
         }
         commands.retain(|row| row.hits > 0);
-        commands.sort_by_key(|row| std::cmp::Reverse(row.saved_ms));
+        commands.sort_compact_by_key(|row| std::cmp::Reverse(row.saved_ms));
 
         let build_tools = rows(Kind::BuildCache).map(|(name, usage)| {
             let tool = BuildTool {
@@ -85,7 +86,7 @@ impl Savings {
             models: models
                 .map(|(name, it)| Model { model: name.to_string(), usage: *it })
                 .collect(),
-            build_tools: build_tools.collect(),
+            build_tools: build_tools.collect_map(),
         }
     }
 }

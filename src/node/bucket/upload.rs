@@ -20,6 +20,7 @@ use super::index::{
 use super::queue::{Update, Wish};
 use super::{Bucket, TICK, lock};
 use crate::cassette::ProvenReply;
+use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::node::bucket_calls::{MEMO_ENTRY_POINT, Offer};
@@ -224,7 +225,7 @@ impl Bucket {
         if !pack.rows.is_empty() {
             rows.extend(self.write_pack(to, pack).await?);
         }
-        Ok(rows.into_iter().map(|row| (row.id, row)).collect())
+        Ok(rows.into_iter().map(|row| (row.id, row)).collect_map())
     }
 
     async fn write_pack(&self, to: Directory, open: OpenPack) -> Result<Vec<Row>, Fault> {

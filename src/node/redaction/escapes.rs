@@ -4,6 +4,8 @@
 
 use std::ops::Range;
 
+use crate::compact::SortCompact;
+
 /// Where a value is in a text.
 pub(super) fn occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
     let Some(first) = value.chars().next() else { return Vec::new() };
@@ -24,7 +26,7 @@ fn after<'a>(text: &'a str, value: &str) -> Option<&'a str> {
     for character in value.chars() {
         let forms = |text: &'a str| [text.strip_prefix(character), after_escape(text, character)];
         rests = rests.into_iter().flat_map(forms).flatten().collect();
-        rests.sort_unstable_by_key(|it| it.len());
+        rests.sort_compact_by_key(|it| it.len());
         rests.dedup_by_key(|it| it.len());
         if rests.is_empty() {
             return None;

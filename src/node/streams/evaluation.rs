@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::{Items, Streams};
+use crate::compact::SortCompact;
 use crate::error::EvalError;
 use crate::evaluator::live::{Live, LiveInput};
 use crate::evaluator::{Asker, Cancel, Evaluated, Job, NESTING};
@@ -187,7 +188,7 @@ impl Streams {
     /// The evaluations, the oldest first.
     pub(super) fn list(&self) -> Vec<(Metadata, Stats)> {
         let mut all: Vec<_> = self.state().running.values().cloned().collect();
-        all.sort_by_key(|running| running.number);
+        all.sort_compact_by_key(|running| running.number);
         all.iter().take(MAX_LISTED).map(|it| (it.metadata(Caller::Local), it.stats())).collect()
     }
 

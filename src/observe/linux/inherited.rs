@@ -20,6 +20,7 @@ use rustix::fs::{FileType, Stat};
 use super::filter::{Filter, MAX_DESCRIPTORS};
 use super::output::Streams;
 use super::sys::{self, startup::was_closed};
+use crate::compact::CollectMap;
 use crate::observe::Command;
 
 /// Files that were open before the command started. Each is identified by its *name*: the target of
@@ -204,7 +205,7 @@ fn descriptors_up_to(last: RawFd, env: &[(OsString, OsString)]) -> BTreeMap<RawF
         .filter_map(|fd| Some((fd, name_of(&fd)?)))
         // The variables may have outlived the jobserver.
         .filter(|(fd, name)| !(job_server.contains(fd) && name.starts_with(b"pipe:")))
-        .collect()
+        .collect_map()
 }
 
 /// The descriptors above 2 that arguments name, as in `/dev/fd/3` or `/proc/self/fd/3`.

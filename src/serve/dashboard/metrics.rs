@@ -1,9 +1,9 @@
 //! The two text formats of `/metrics`. A node writes `OpenMetrics`, from which Prometheus's classic
 //! format differs only in its comments.
 
-use std::collections::BTreeMap;
-
 use hyper::header::{ACCEPT, HeaderMap};
+
+use crate::compact::CollectMap;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
@@ -53,7 +53,7 @@ fn quality_in(range: &str, media_type: &str) -> f32 {
 /// The classic format has no type `info`, and names a counter as its samples are named.
 fn classic(open_metrics: &str) -> String {
     let declarations = open_metrics.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let types: BTreeMap<_, _> = declarations.filter_map(|it| it.split_once(' ')).collect();
+    let types = declarations.filter_map(|it| it.split_once(' ')).collect_map();
     let suffix = |name: &str| match types.get(name).copied() {
         Some("counter") => "_total",
         Some("info") => "_info",

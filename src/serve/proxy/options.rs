@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
+use crate::compact::CollectMap;
+
 /// The body of `POST /proxy/sessions`.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -53,7 +55,7 @@ impl Options {
         self.env.clone().unwrap_or_else(|| {
             let own = std::env::vars_os();
             own.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
-                .collect()
+                .collect_map()
         })
     }
 

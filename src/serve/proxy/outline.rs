@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::key::{Key, word};
+use crate::compact::SortCompact;
 use crate::id::Digest;
 
 /// The fields whose elements are hashed one by one. They come last, where a copy may be cut.
@@ -27,7 +28,7 @@ pub(super) fn outline(key: &Key) -> String {
         .into_iter()
         .chain(body.map(|(name, value)| (name.as_str(), value)).take(MAX_HASHES))
         .collect();
-    fields.sort_by_key(|(name, _)| CONVERSATIONS.contains(name));
+    fields.sort_compact_by_key(|(name, _)| CONVERSATIONS.contains(name));
     let words = fields.into_iter().map(|(name, value)| {
         let hashes: Vec<_> = match value.as_array().filter(|_| CONVERSATIONS.contains(&name)) {
             Some(elements) => elements.iter().take(MAX_HASHES).map(hash).collect(),

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Check, Phase};
+use crate::compact::CollectMap;
 use crate::sim::history::History;
 
 pub(super) const CHECK: Check = Check {
@@ -14,8 +15,12 @@ pub(super) const CHECK: Check = Check {
 };
 
 fn run(history: &History) -> Vec<String> {
-    let node_indexes: BTreeMap<_, _> =
-        history.nodes.iter().enumerate().map(|(node_index, node)| (node.id, node_index)).collect();
+    let node_indexes: BTreeMap<_, _> = history
+        .nodes
+        .iter()
+        .enumerate()
+        .map(|(node_index, node)| (node.id, node_index))
+        .collect_map();
     // The records that nodes appended for their own evaluations.
     let own = history
         .appended

@@ -20,6 +20,7 @@ use super::report::Report;
 use super::scenario::Scenario;
 use super::simulation::Run;
 use super::timeline::format_time;
+use crate::compact::SortCompact;
 
 const STYLE: &str = include_str!("style.css");
 
@@ -127,7 +128,7 @@ fn add_faults(page: &mut String, run: &Run) {
     page.push_str("<h2>Faults</h2><table><tr><th>#<th>kind<th>nodes<th>from<th>to</tr>");
     let mut episodes: Vec<_> =
         run.episodes.iter().filter(|episode| episode.was_injected()).collect();
-    episodes.sort_by_key(|episode| (episode.from, episode.number));
+    episodes.sort_compact_by_key(|episode| (episode.from, episode.number));
     for episode in episodes {
         let nodes: Vec<_> = episode.nodes.iter().map(ToString::to_string).collect();
         let (from, to) = (format_time(episode.from), format_time(episode.to));

@@ -10,6 +10,7 @@
 use bytes::{Buf, Bytes};
 
 use super::value::{Error, MAX_DEPTH, Value, error, too_deep};
+use crate::compact::SortCompact;
 
 /// The tag that marks data as CBOR. No JSON starts like this.
 pub(super) const MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf7];
@@ -100,7 +101,7 @@ fn sorted<'a, const N: usize>(
         bytes
     };
     let mut entries: Vec<_> = entries.map(encode).collect();
-    entries.sort();
+    entries.sort_compact();
     head(out, major, entries.len() as u64);
     for entry in entries {
         out.extend_from_slice(&entry);

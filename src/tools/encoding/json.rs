@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::value::Value;
+use crate::compact::SortCompact;
 
 /// A longer sequence of `u8` is kept as bytes.
 const MAX_OCTETS: usize = 1024;
@@ -74,7 +75,7 @@ impl Writer {
                     writer.value(item).map(|()| writer.out)
                 };
                 let mut items = items.iter().map(apart).collect::<Option<Vec<_>>>()?;
-                items.sort();
+                items.sort_compact();
                 self.enclosed(*b"[]", &items, |writer, item| writer.raw(item))
             }
             Value::List(items) | Value::Set(items) => self.enclosed(*b"[]", items, Self::value),
@@ -89,7 +90,7 @@ impl Writer {
         let entries = entries.iter().map(|(key, value)| Some((key_text(key, self.style)?, value)));
         let mut entries = entries.collect::<Option<Vec<_>>>()?;
         if sorts {
-            entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+            entries.sort_compact_by(|(one, _), (other, _)| one.cmp(other));
         }
         self.enclosed(*b"{}", &entries, |writer, (key, value)| {
             writer.plain(key)?;

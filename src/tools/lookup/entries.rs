@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use super::Asked;
 use crate::client::Redaction;
+use crate::compact::{CollectMap, SortCompact};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::Dependency;
@@ -141,7 +142,7 @@ impl Found {
             is_refresh || it.has_choice(outer) || self.unfounded.contains(&it.entry.id)
         });
         let earlier = self.matches.iter().chain(outdated);
-        let mut replaced: BTreeMap<_, _> = earlier.map(by_copy).collect();
+        let mut replaced = earlier.map(by_copy).collect_map();
         if is_refresh {
             let possible = self.redefined.iter().filter(|it| it.chosen(outer).is_some());
             replaced.extend(possible.map(|it| (it.entry.id, Replaced::IfAnswerDiffers)));
@@ -189,7 +190,8 @@ impl<'a> Search<'a> {
     ) -> Result<Found, EvalError> {
         let mut candidates = keys.select(&self.entries);
         // Those whose nested calls can be checked come first.
-        candidates.sort_by_key(|it| (has_unchecked_calls(it.inputs.keys()), it.is_doubtful()));
+        candidates
+            .sort_compact_by_key(|it| (has_unchecked_calls(it.inputs.keys()), it.is_doubtful()));
         let (mut found, mut ahead) = (Found::default(), 0);
         for entry in candidates {
             let (answers, others): (Vec<_>, Vec<_>) =

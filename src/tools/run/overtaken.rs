@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::Run;
+use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::node::control::calls;
@@ -79,8 +80,9 @@ impl Run {
             return Ok(None);
         }
         let workspace = Arc::clone(&self.workspace);
-        let read_all =
-            move || files.iter().map(|it| (it.clone(), workspace.fingerprint(it))).collect();
+        let read_all = move || {
+            files.iter().map(|it| (it.clone(), workspace.fingerprint(it))).collect_large_map()
+        };
         let mut fingerprints: Fingerprints = self.host.blocking(read_all).await?;
         fingerprints.extend(known.iter().map(|it| (it.clone(), read[it])));
         Ok(Some(fingerprints))

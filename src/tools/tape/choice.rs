@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::tools::nested::{Chosen, Definition, DefinitionsByName, Outer};
 
@@ -32,7 +33,7 @@ impl Choice {
         let mut chosen = Chosen::new();
         for (name, hashes) in &self.0 {
             let all = tools.get(name)?.0.iter();
-            let all: BTreeMap<_, _> = all.map(|it| (hash(it, outer), it)).collect();
+            let all = all.map(|it| (hash(it, outer), it)).collect_map();
             for hash in hashes {
                 chosen.insert((name.clone(), (*all.get(hash)?).clone()));
             }

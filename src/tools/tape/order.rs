@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Entry;
+use crate::compact::CollectMap;
 
 /// Orders the entries of a tape that had the entries `before`.
 pub(super) fn arrange(entries: &mut Vec<Arc<Entry>>, before: &[Arc<Entry>]) {
     // Of equal lines, the first one counts.
     let places: BTreeMap<&str, usize> =
-        before.iter().enumerate().rev().map(|(place, it)| (it.text.as_str(), place)).collect();
+        before.iter().enumerate().rev().map(|(place, it)| (it.text.as_str(), place)).collect_map();
     let place = |entry: &Entry| {
         let is_replaced =
             |old: &Entry| old.id == entry.id || (entry.is_copy && entry.succeeds(old));

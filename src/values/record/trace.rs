@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::compact::CollectMap;
 use crate::id::{ContentId, Digest};
 
 /// The name of the dependency of results that c804c23 cannot decode. That version takes it for a
@@ -128,7 +129,7 @@ impl Trace {
             return true;
         }
         let seen: BTreeMap<_, _> =
-            self.inputs().map(|it| ((it.kind, &it.name), it.fingerprint)).collect();
+            self.inputs().map(|it| ((it.kind, &it.name), it.fingerprint)).collect_map();
         other
             .inputs()
             .any(|it| seen.get(&(it.kind, &it.name)).is_some_and(|own| *own != it.fingerprint))

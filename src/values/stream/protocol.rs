@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::MAX_FRAMES_IN_FLIGHT;
 use super::{Channel, Fault, Limit, Metadata, Profile, Stats};
+use crate::compact::CollectMap;
 use crate::error::{EvalError, PEER_SILENT, Refusal, RequestError};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_INPUTS, MAX_WAITING, at_most};
@@ -247,7 +248,7 @@ impl From<PeerRequest> for Request {
             answer_from,
             limits,
         } = request;
-        let inputs = inputs.into_iter().map(|(slot, it)| (slot, Source::Payload(it))).collect();
+        let inputs = inputs.into_iter().map(|(slot, it)| (slot, Source::Payload(it))).collect_map();
         let mut request =
             Self { inputs, args, env, capabilities, class, scope, ..Self::new(program) };
         limits.apply(&mut request.options);

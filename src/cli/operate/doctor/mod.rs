@@ -20,6 +20,7 @@ use crate::cli::node_args::running_node;
 use crate::cli::overview::{self, one_line};
 use crate::cli::{DataDir, Failure, Format, exit, print_text, runtime};
 use crate::client::Host;
+use crate::compact::SortCompact;
 use crate::node::activity::{ActivityCall, Machine, Problem};
 use crate::node::config::Config;
 use crate::node::control::{ClientError, calls};
@@ -63,7 +64,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     let Findings(mut findings) = runtime()?.block_on(examine(&directory));
     // The node's own problems join the other findings of their check.
     let order: Vec<_> = findings.iter().map(|finding| finding.check.clone()).collect();
-    findings.sort_by_key(|finding| order.iter().position(|check| *check == finding.check));
+    findings.sort_compact_by_key(|finding| order.iter().position(|check| *check == finding.check));
     let is_healthy = findings.iter().all(|finding| finding.level != "fault");
     let mut text = String::new();
     // Writing to a string cannot fail.

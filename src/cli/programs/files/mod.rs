@@ -21,6 +21,7 @@ use bytes::Bytes;
 use super::listing::{Listing, Version};
 use super::permissions::Rights;
 use crate::cli::{Failure, exit, note, printable};
+use crate::compact::SortCompact;
 use crate::program_inputs::{InputError, Inputs, inner_name, read_bounded, read_found};
 use crate::request::mounts::Access;
 use crate::request::{Engine, Request, Slot, Source};
@@ -129,7 +130,7 @@ pub(crate) fn parse_mounts(writable: &[String], read_only: &[String]) -> Result<
             });
         }
     }
-    mounts.sort_by_key(|mount| mount.name.len());
+    mounts.sort_compact_by_key(|mount| mount.name.len());
     Ok(Mounts { dirs: mounts, started: Some(SystemTime::now()), ..Mounts::default() })
 }
 

@@ -10,6 +10,7 @@ use crate::client::Host;
 use crate::commands::key::input::{Input, Inputs, Kind, is_absent};
 use crate::commands::key::question::Question;
 use crate::commands::lookup::{failures, nested};
+use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::refuted::{Start, UsedPart};
@@ -75,7 +76,7 @@ impl<'a> Cache<'a> {
     /// What the cached runs have read. A path or a terminal may only have tied their replays.
     pub(crate) fn known_inputs(&self) -> Inputs {
         let read = self.fingerprints.iter().filter(|(input, _)| input.kind != Kind::Machine);
-        read.map(|(input, found)| (input.clone(), *found)).collect()
+        read.map(|(input, found)| (input.clone(), *found)).collect_large_map()
     }
 
     /// Whether the lookup's states have a run to compare with.

@@ -4,7 +4,7 @@
 //! may be away. So a cutoff names the command and its inputs; see `cassette::cutoffs`. The answers
 //! that can be found are also retracted by name, for older nodes and for the commands around them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::{ANSWER_KIND, Cache, Scope, State};
@@ -14,6 +14,7 @@ use crate::commands::key::input::{Input, Kind};
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::record::answer::Manifest;
 use crate::commands::workspace::git;
+use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::entry;
@@ -36,7 +37,8 @@ impl Cache<'_> {
         let mut digests = BTreeSet::new();
         while self.next_state().await?.is_some() {
             let list = self.latest.iter().flat_map(|(_, list)| list);
-            let inputs = list.map(|input| (input.clone(), self.fingerprints[input])).collect();
+            let inputs =
+                list.map(|input| (input.clone(), self.fingerprints[input])).collect_large_map();
             digests.extend(self.trace(&inputs).inputs_digest());
         }
         let call = ContentId::from_bytes(*self.key(Scope::Shared).as_bytes());
@@ -116,7 +118,7 @@ impl Cache<'_> {
         parts: impl Iterator<Item = PartAnswer>,
     ) -> Result<Vec<ContentId>, EvalError> {
         let mut answers = Vec::new();
-        for part in parts.map(|it| (it.id, it)).collect::<BTreeMap<_, _>>().into_values() {
+        for part in parts.map(|it| (it.id, it)).collect_map().into_values() {
             // A hit of the whole has not fetched it. Its holder may be away.
             self.host.fetch_record(part.id).await?;
             answers.extend(self.host.forget(Forget::Answer(part.id)).await?);
@@ -133,7 +135,7 @@ impl Cache<'_> {
         let sources = Sources::of(&caches[0].question.dirs);
         let portable = known.filter(|(input, _)| sources.contain(input));
         let inputs = portable.map(|(input, fingerprint)| (input.clone(), *fingerprint));
-        let mut inputs = inputs.collect();
+        let mut inputs = inputs.collect_large_map();
         let [alone, nested] = caches;
         alone.outputs.remove_from(&mut inputs);
         nested.outputs.remove_from(&mut inputs);

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::{ANSWER_KIND, Cache, ListId};
 use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::record::answer::Manifest;
+use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::state::{self, BaseDirs, SEPARATOR};
@@ -85,7 +86,10 @@ impl Outputs {
         let all = Made(self.of_runs.iter().flat_map(|made| made.0.iter().cloned()).collect());
         inputs.retain(|input, found| !(input::is_absent(*found) && all.covers(input)));
         let missing: Vec<_> = all.0.iter().filter(|name| !exists(name, dirs)).collect();
-        inputs.into_iter().map(|(input, found)| (leaving_out(input, &missing), found)).collect()
+        inputs
+            .into_iter()
+            .map(|(input, found)| (leaving_out(input, &missing), found))
+            .collect_large_map()
     }
 }
 

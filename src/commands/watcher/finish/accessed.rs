@@ -14,6 +14,7 @@ use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::versions::Version;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher, exists, fingerprint};
 use crate::commands::workspace::rules::PathKind;
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::memo::state;
 
@@ -158,7 +159,7 @@ impl Watcher<'_> {
                 roots.extend(self.rules.built_cache_root(path));
             }
         }
-        roots.into_iter().map(|root| Input::usable_cache(root, dirs).now(dirs)).collect()
+        roots.into_iter().map(|root| Input::usable_cache(root, dirs).now(dirs)).collect_large_map()
     }
 
     /// Returns `None` if the answer does not depend on the path after all.

@@ -5,7 +5,7 @@
 //! and the answer is in [`Doubt`].
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,7 @@ use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::git;
 use crate::commands::workspace::origins::Origin;
 use crate::commands::workspace::settings::Settings;
+use crate::compact::CollectMap;
 use crate::id::Digest;
 use crate::memo::refuted::{Supplier, UsedPart};
 
@@ -161,7 +162,7 @@ impl Watcher<'_> {
         read: &BTreeSet<PathBuf>,
     ) -> impl Iterator<Item = (String, &Build)> {
         let tools = self.processes.units.iter().filter_map(|unit| unit.tool.as_ref());
-        let builds: BTreeMap<_, _> = tools.map(|it| (it.profile.name(), it.build)).collect();
+        let builds = tools.map(|it| (it.profile.name(), it.build)).collect_map();
         let included = self.read_by_tools();
         read.iter().filter_map(move |path| {
             let name = path.file_name()?.as_encoded_bytes();

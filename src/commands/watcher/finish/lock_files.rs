@@ -5,6 +5,7 @@ use crate::commands::key::input;
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::watcher::Watcher;
 use crate::commands::workspace::origins::Origin;
+use crate::compact::CollectMap;
 use crate::memo::state::absent;
 
 impl Watcher<'_> {
@@ -25,7 +26,7 @@ impl Watcher<'_> {
             } else {
                 let Some(Origin::Built(recipe)) = self.origins.of(path) else { continue };
                 let sources = self.origins.recipes.sources_of(recipe).map(|(_, it)| it.clone());
-                let sources: Inputs = sources.collect();
+                let sources: Inputs = sources.collect_large_map();
                 if sources.is_empty()
                     || sources.iter().any(|(it, then)| it.fingerprint(dirs) != *then)
                 {

@@ -14,6 +14,7 @@ use crate::commands::key::input::{Input, Inputs};
 use crate::commands::watcher::Watcher;
 use crate::commands::watcher::processes::{Tool, Use};
 use crate::commands::workspace::origins::Origin;
+use crate::compact::{CollectMap, SortCompact};
 
 /// What lies here belongs to the system, and is no target of a project's build.
 const SYSTEM_DIRS: [&str; 5] = ["/etc", "/lib", "/lib64", "/nix/store", "/usr"];
@@ -30,7 +31,7 @@ impl Watcher<'_> {
         let timed: Vec<_> = self.timed_paths().chain(self.consumed_files()).collect();
         let mut targets = self.possible_targets(&timed);
         targets.extend(timed.iter().filter(|(_, path)| self.is_built(path)));
-        targets.sort_unstable();
+        targets.sort_compact();
         let mut orders = self.none_newer(&timed, &targets);
         orders.extend(self.none_newer(&timed, &self.logs_of_tools()));
         let of_generator = self.orders_for_generator().into_iter();
@@ -111,7 +112,9 @@ impl Watcher<'_> {
         let timed: Vec<_> = self.timed_paths().collect();
         let Some((newest, source)) = timed.iter().max() else { return Inputs::new() };
         let older = self.possible_targets(&timed).into_iter().filter(|(time, _)| time < newest);
-        older.map(|(_, target)| (self.order(source, target), input::of_order(true))).collect()
+        older
+            .map(|(_, target)| (self.order(source, target), input::of_order(true)))
+            .collect_large_map()
     }
 
     /// The paths that git does not track and whose origin is unknown, oldest first. Among them are
@@ -138,7 +141,7 @@ impl Watcher<'_> {
             !is_judged && !tracked.contains(path) && !self.is_built(path) && !is_in_submodule()
         };
         let mut targets: Vec<_> = timed.iter().filter(may_be_target).copied().collect();
-        targets.sort_unstable();
+        targets.sort_compact();
         targets
     }
 
@@ -154,7 +157,7 @@ impl Watcher<'_> {
                 orders.push(self.order(path, target));
             }
         }
-        orders.into_iter().map(|order| (order, input::of_order(false))).collect()
+        orders.into_iter().map(|order| (order, input::of_order(false))).collect_large_map()
     }
 
     pub(super) fn order(&self, source: &Path, target: &Path) -> Input {

@@ -13,6 +13,7 @@ use crate::commands::key::input::{self, Input, Inputs, Kind};
 use crate::commands::watcher::processes::{UnitId, Use};
 use crate::commands::watcher::{Exposure, Watcher, exists, is_real_dir};
 use crate::commands::workspace::rules::PathKind;
+use crate::compact::CollectMap;
 
 /// The paths that an exited command has changed.
 pub(super) struct OwnWork<'w> {
@@ -73,7 +74,7 @@ impl<'w> OwnWork<'w> {
             };
             Input::at(kind, path, dirs).now(dirs)
         };
-        Some(found.into_iter().map(as_left).collect())
+        Some(found.into_iter().map(as_left).collect_large_map())
     }
 
     /// The same for a job of make or ninja, whose files are sources already: its directories and
@@ -102,7 +103,7 @@ impl<'w> OwnWork<'w> {
         };
         let dirs = &watcher.question.dirs;
         let as_left = |path: &&Path| Input::at(Kind::Existence, path, dirs).now(dirs);
-        (!found.iter().any(was_other)).then(|| found.iter().map(as_left).collect())
+        (!found.iter().any(was_other)).then(|| found.iter().map(as_left).collect_large_map())
     }
 
     /// The entries of a directory that the command has changed.

@@ -15,6 +15,7 @@ use crate::commands::watcher::{Exposure, Watcher, exists, is_real_dir};
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder};
 use crate::commands::workspace::rules::PathKind;
+use crate::compact::CollectMap;
 use crate::id::Digest;
 
 impl Watcher<'_> {
@@ -89,7 +90,7 @@ impl Watcher<'_> {
         let job = self.subtree(unit);
         let of_job =
             implied.iter().filter(|(used, _)| job.iter().any(|it| units[*it].has_used(used)));
-        of_job.flat_map(|(_, inputs)| inputs.clone()).collect()
+        of_job.flat_map(|(_, inputs)| inputs.clone()).collect_large_map()
     }
 
     /// The further sources of a unit among the command's own changes. `None` if one is lost.

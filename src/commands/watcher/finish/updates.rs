@@ -11,6 +11,7 @@ use crate::commands::key::input;
 use crate::commands::key::input::Input;
 use crate::commands::watcher::Watcher;
 use crate::commands::watcher::processes::Use;
+use crate::compact::SortCompact;
 
 /// Limit on the paths that may have outdated one target, if its job has read none of them.
 const MAX_SUSPECTS: usize = 64;
@@ -24,7 +25,7 @@ impl Watcher<'_> {
             return reasons;
         }
         let mut others: Vec<_> = self.timed_paths().collect();
-        others.sort_unstable();
+        others.sort_compact();
         for (target, former) in &updated {
             let mut newer = self.timed_uses_of_writers(target);
             newer.retain(|path| input::modified(path) > Some(*former));

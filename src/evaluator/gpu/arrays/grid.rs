@@ -4,6 +4,7 @@
 //! many run, unless the shader is known to have one for each element of its outputs.
 
 use super::{Bound, count, show};
+use crate::compact::SortCompact;
 use crate::error::Refusal;
 use crate::evaluator::gpu::interface::{EntryPoint, Factor, OwnIndex};
 
@@ -101,7 +102,7 @@ fn of_named(
     }
     let sorted = |lengths: &[usize]| {
         let mut lengths: Vec<_> = lengths.iter().copied().filter(|len| *len > 1).collect();
-        lengths.sort_unstable();
+        lengths.sort_compact();
         lengths
     };
     let ordered =
@@ -138,7 +139,7 @@ fn along_strides(
             .try_fold(1_usize, |stride, it| stride.checked_mul(value_of(*it, bound)?))?;
         steps.push(Step { stride, factors, direction });
     }
-    steps.sort_by_key(|step| (step.stride, step.factors.len()));
+    steps.sort_compact_by_key(|step| (step.stride, step.factors.len()));
     // Around an axis of length 1 the strides are equal, and only their factors tell which is outer.
     let is_ambiguous = steps.array_windows().any(|[inner, outer]| {
         let is_multiple = inner.factors.len() < outer.factors.len()

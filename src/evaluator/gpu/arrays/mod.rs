@@ -25,6 +25,7 @@ pub(crate) use super::interface::{Interface, Scalar, Variable};
 use super::limits::MAX_CACHED_PROGRAMS;
 use super::worker::Worker;
 use super::{Binding, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
+use crate::compact::SortCompact;
 use crate::error::{EvalError, Refusal};
 use crate::id::Digest;
 use crate::reply::{Payload, Reply};
@@ -241,7 +242,7 @@ impl Interface {
         }
         // An output that is like another variable comes after it.
         let mut variables: Vec<_> = self.variables.iter().collect();
-        variables.sort_by_key(|it| {
+        variables.sort_compact_by_key(|it| {
             matches!(arguments.outputs.get(&it.name), Some(Extent::Like(_) | Extent::SameSize(_)))
         });
         let mut bound = Vec::new();
@@ -255,7 +256,7 @@ impl Interface {
             let is_returned = variable.is_writable && !arguments.discarded.contains(name);
             bound.push(Bound { variable, elements, content, is_returned });
         }
-        bound.sort_by_key(|it| (it.variable.group, it.variable.binding));
+        bound.sort_compact_by_key(|it| (it.variable.group, it.variable.binding));
         Ok(bound)
     }
 }

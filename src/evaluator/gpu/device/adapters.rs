@@ -10,6 +10,7 @@ use wgpu::{Adapter, Features, Instance, InstanceDescriptor, InstanceFlags, Limit
 
 use super::run::Device;
 use super::{Gpu, poll_once, probes, selftest};
+use crate::compact::SortCompact;
 use crate::evaluator::gpu::report::{AdapterFacts, DeviceLimits, DeviceReport, Verdict};
 use crate::id::Digest;
 use crate::request::Name;
@@ -31,7 +32,7 @@ pub(in crate::evaluator::gpu) fn list() -> Vec<(AdapterFacts, Adapter)> {
         poll_once(instance.enumerate_adapters(wgpu::Backends::PRIMARY)).unwrap_or_default();
     let mut found: Vec<_> =
         adapters.into_iter().map(|adapter| (facts(&adapter), adapter)).collect();
-    found.sort_by(|(one, _), (other, _)| one.cmp(other));
+    found.sort_compact_by(|(one, _), (other, _)| one.cmp(other));
     found
 }
 

@@ -19,6 +19,7 @@ use wgpu::{
 
 use super::tiles::{TILE_BYTES, Tile};
 use super::{DeviceError, Gpu};
+use crate::compact::CollectMap;
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::gpu::limits;
 use crate::evaluator::gpu::program::{Binding, Dispatch, GpuProgram, Groups, Kind};
@@ -111,7 +112,7 @@ impl CompiledProgram {
                 });
                 (name, (pipeline, size))
             };
-            Ok(used_entries.into_iter().map(pipeline).collect())
+            Ok(used_entries.into_iter().map(pipeline).collect_map())
         })?;
         Ok(Self { program, resources, layouts, pipelines, race_detector, is_tiled })
     }
@@ -140,8 +141,10 @@ impl CompiledProgram {
     /// if a size does not fit the shader's variable.
     pub(super) fn sizes(&self, input_lengths: &[u64]) -> Result<Vec<u64>, EvalError> {
         let inputs = self.program.bindings.iter().filter(|binding| binding.is_input());
-        let lengths: BTreeMap<_, _> =
-            inputs.zip(input_lengths).map(|(binding, len)| (binding.name.as_str(), *len)).collect();
+        let lengths: BTreeMap<_, _> = inputs
+            .zip(input_lengths)
+            .map(|(binding, len)| (binding.name.as_str(), *len))
+            .collect_map();
         let sizes = self.program.sizes(|name| lengths.get(name).copied())?;
         for ((binding, resource), size) in
             self.program.bindings.iter().zip(&self.resources).zip(&sizes)
@@ -273,7 +276,7 @@ fn match_bindings(
         ("storage buffers", resources.len() - uniforms, limits::MAX_STORAGE_BINDINGS),
         ("uniform buffers", uniforms, limits::MAX_UNIFORM_BINDINGS),
         (
-            "uniform buffers, with that of a dispatch in parts,",
+            "uniform buffers, with that of a dispatch in pieces,",
             uniforms + usize::from(is_tiled),
             limits::MAX_UNIFORM_BINDINGS,
         ),

@@ -8,6 +8,7 @@ use naga::{ArraySize, Binding, BuiltIn, Expression, Handle, Module, Type, TypeIn
 use super::source::{Features, Source};
 use super::stores::{binding, own_index};
 use super::{Access, internal_error, operands, portable, resources};
+use crate::compact::SortCompact;
 use crate::error::Refusal;
 use crate::evaluator::gpu::interface::{Axis, EntryPoint, Field, Interface, Scalar, Variable};
 use crate::evaluator::gpu::limits::MAX_FIELDS;
@@ -35,7 +36,7 @@ pub(in crate::evaluator::gpu) fn describe(text: &str) -> Result<Interface, Refus
         add_fields(&mut variable, module, global.ty, resource.name, 0, Vec::new())?;
         variables.push(variable);
     }
-    variables.sort_by_key(|variable| (variable.group, variable.binding));
+    variables.sort_compact_by_key(|variable| (variable.group, variable.binding));
     let entries = module.entry_points.iter().map(|entry| entry_point(module, entry, info));
     Ok(Interface {
         variables,

@@ -22,6 +22,7 @@ use naga::{
 };
 
 pub(super) use self::instrument::instrument_module;
+use crate::compact::SortCompact;
 use crate::error::Refusal;
 use crate::evaluator::gpu::comments::comment_end;
 
@@ -113,7 +114,7 @@ impl RaceDetector {
         detector.workgroup_bytes = bytes + u64::from(detector.workgroup_shadow_words) * 4;
         // Buffers come first, so that a buffer's index also indexes the offsets in the control
         // buffer.
-        detector.variables.sort_by_key(|variable| variable.buffer.is_none());
+        detector.variables.sort_compact_by_key(|variable| variable.buffer.is_none());
         let functions = module.functions.iter().map(|(_, function)| function);
         let entries = module.entry_points.iter().map(|entry| &entry.function);
         for function in functions.chain(entries) {

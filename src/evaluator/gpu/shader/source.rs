@@ -8,6 +8,7 @@ use naga::{Module, ScalarKind, ShaderStage, Span};
 
 use super::miscompiled::{self, Fault};
 use super::{check_nesting, internal_error, truncate_for_error, zeros};
+use crate::compact::SortCompact;
 use crate::error::Refusal;
 use crate::evaluator::gpu::comments::without_comments;
 
@@ -137,7 +138,7 @@ fn overrides_as_constants(text: &str, module: &Module) -> Result<String, Refusal
         let lines: String = head.matches('\n').collect();
         replacements.push((start, head.len(), format!("const {name}: {ty} {lines}")));
     }
-    replacements.sort();
+    replacements.sort_compact();
     let mut text = text.to_owned();
     for (start, len, head) in replacements.into_iter().rev() {
         text.replace_range(start..start + len, &head);

@@ -36,6 +36,7 @@ use super::nested::NestedRequests;
 use super::store_data::StoreData;
 use super::termination::{Stop, Termination, contract_violation, is_known_trap};
 use super::wasi::{Wasi, preview2};
+use crate::compact::SortCompact;
 use crate::error::{LimitHit, Refusal};
 use crate::evaluator::Job;
 use crate::evaluator::output::Stream;
@@ -141,7 +142,7 @@ fn read_answer(
         }
         files.push(OutputFile { path, executable: false, data: Payload::Inline(data) });
     }
-    files.sort_by(|a, b| a.path.cmp(&b.path));
+    files.sort_compact_by(|a, b| a.path.cmp(&b.path));
     if files.windows(2).any(|pair| pair[0].path == pair[1].path) {
         return Err(contract_violation("evaluate: two files of one path"));
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tracing::debug;
 
+use crate::compact::SortCompact;
 use crate::error::EvalError;
 use crate::fabric::{Input, Sighting};
 use crate::id::NodeId;
@@ -85,7 +86,7 @@ impl MachineList {
         }
         let others = known.values().filter(|machine| members.role(machine.node).is_none());
         let mut others: Vec<_> = others.map(|machine| (machine.last_seen, machine.node)).collect();
-        others.sort_unstable();
+        others.sort_compact();
         for (_, node) in others.iter().rev().skip(MAX_OTHERS) {
             known.remove(node);
         }

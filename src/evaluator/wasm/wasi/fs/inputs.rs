@@ -1,6 +1,7 @@
 //! Fills the file system with the inputs of a request, and compares it with them at the end.
 
 use std::collections::BTreeMap;
+use std::iter::once;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use super::super::super::budget::{Budget, Usage};
 use super::super::super::limits::MAX_DIRECTORIES;
 use super::times::Timeline;
 use super::{Data, Entry, File, FileId, FileSystem, ROOT_INODE, parent};
+use crate::compact::{CollectMap, SortCompact};
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::Job;
 use crate::id::Digest;
@@ -58,10 +60,13 @@ impl FileSystem {
         budget: Budget,
     ) -> Result<Self, EvalError> {
         let request = Arc::clone(&job.request);
+        // Each lookup compares with this. Without an allocation, glibc's `memcmp` reads an unmapped
+        // address under an empty mask, which takes a processor with AVX-512 some 100 ns.
+        let root = String::with_capacity(1);
         let mut fs = Self {
             abi,
-            entries: BTreeMap::from([(String::new(), Entry::Directory(ROOT_INODE))]),
-            directory_paths: BTreeMap::from([(ROOT_INODE, String::new())]),
+            entries: once((root, Entry::Directory(ROOT_INODE))).collect_map(),
+            directory_paths: once((ROOT_INODE, String::new())).collect_map(),
             files: Vec::new(),
             free_ids: Vec::new(),
             inputs: Inputs {
@@ -184,7 +189,7 @@ impl FileSystem {
                 changed.push((path, bytes));
             }
         }
-        changed.sort_by(|(one, _), (other, _)| one.cmp(other));
+        changed.sort_compact_by(|(one, _), (other, _)| one.cmp(other));
         changed
     }
 
@@ -223,7 +228,7 @@ impl FileSystem {
             .filter(|path| !matches!(self.get(path), Some(Entry::File(_))))
             .chain(directories.filter(|path| !matches!(self.get(path), Some(Entry::Directory(_)))))
             .collect();
-        removed.sort_unstable();
+        removed.sort_compact();
         removed
     }
 }
