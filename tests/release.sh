@@ -37,12 +37,14 @@ build() { cargo build --locked --all-features --profile test --bins --examples; 
 
 # Installs into $work/NAME. The other arguments say from where.
 install_as() {
-    local name=$1 status=0
+    local name=$1 status=0 config=$PWD/.cargo/config.toml
     shift
     # Cargo gives evalmesh the same files in the target directory from whichever path it is built,
     # and could take a build of other sources for fresh.
     forget_build
-    (cd "$work" && cargo install --debug --locked --root "$work/$name" "$@") || status=$?
+    # With other flags than those of the checkout, cargo would build the dependencies again.
+    (cd "$work" && cargo install --debug --locked --config "$config" --root "$work/$name" "$@") ||
+        status=$?
     forget_build
     return "$status"
 }

@@ -14,7 +14,6 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::compact::SortCompact;
 use crate::id::Digest;
 use crate::ledger::{LedgerReader, ReadError};
 use crate::record::{Record, Root, RootKind, RouteStep};
@@ -132,7 +131,8 @@ impl ProvenanceIndex {
             Some(keys) => keys.iter().flat_map(with_key).map(|(_, seq)| *seq).collect(),
             None => table.entries.iter().map(|(_, seq)| *seq).collect(),
         };
-        found.sort_compact_by(|a, b| b.cmp(a));
+        found.sort_unstable();
+        found.reverse();
         found.dedup();
         Ok((table.state == State::Complete).then_some(found))
     }

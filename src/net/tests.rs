@@ -452,15 +452,21 @@ async fn disconnecting_gives_the_reason_here_and_closed_there() {
 
 #[tokio::test]
 async fn shutdown_does_not_wait_for_a_peer_that_never_reads() {
-    let mut a = Node::start(1, local(), &[]);
-    let mut b = Node::with(config(2, local(), &[a.addr]), QUICK, 1);
+    let patient = Timings { send_timeout: QUICK.receive_timeout, ..QUICK };
+    let mut a = Node::with(config(1, local(), &[]), patient, 1024);
+    let mut b = Node::with(config(2, local(), &[a.addr]), patient, 1);
     a.up(b.id).await;
     b.up(a.id).await;
     while a.net.send(b.id, bytes(256 << 10, 1)).is_ok() {}
-    for net in [a.net, b.net] {
-        let begin = Instant::now();
+    for Node { net, events, .. } in [a, b] {
+        // This returns in any case. The events end only when the thread does.
         net.shutdown();
-        assert!(begin.elapsed() < QUICK.receive_timeout / 2, "{:?}", begin.elapsed());
+        drop(net);
+        let begin = Instant::now();
+        while !events.is_closed() {
+            assert!(begin.elapsed() < TIMEOUT, "the network thread still runs");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 }
 

@@ -30,6 +30,8 @@ from twins import HIT, KEPT, PART_HIT, Setting, Twins
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 EVALMESH = os.path.abspath(os.environ.get("EVALMESH", ROOT / "target/debug/evalmesh"))
+# For projects that are not below /tmp. Below ROOT, cargo would read ROOT/.cargo.
+DISK = ROOT.parent
 # A cache that never hits is never wrong. Among enough runs, this share must be hits.
 LEAST_SHARE_OF_HITS, ENOUGH_RUNS = 0.05, 100
 
@@ -137,9 +139,8 @@ def main():
         print(f"{tool} or a C compiler is not installed, so its builds are left out")
     jobs = [(arguments.seed + n, n < arguments.builds) for n in range(arguments.trials)]
     counts, failed = collections.Counter(), 0
-    (ROOT / "target").mkdir(exist_ok=True)
     with contextlib.ExitStack() as stack:
-        parents = {"disk": (ROOT / "target").resolve(), "tmp": "/tmp", "shm": "/dev/shm"}
+        parents = {"disk": DISK, "tmp": "/tmp", "shm": "/dev/shm"}
         places = {
             place: stack.enter_context(tempfile.TemporaryDirectory(prefix="twins-", dir=parent))
             for place, parent in parents.items()

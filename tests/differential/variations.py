@@ -22,7 +22,7 @@ import shutil
 import sys
 import tempfile
 
-from run import EVALMESH, ROOT, running_node, search_path
+from run import DISK, EVALMESH, running_node, search_path
 from twins import Setting
 from variation import changes, projects, series
 
@@ -69,11 +69,10 @@ def plans(kinds, seed, trials):
 def play(todo, path, compilers, arguments):
     """Plays the series on one node. Returns their counts, and whether the node stayed well."""
     counts = collections.Counter()
-    (ROOT / "target").mkdir(exist_ok=True)
     with contextlib.ExitStack() as stack:
         places = {
             place: stack.enter_context(tempfile.TemporaryDirectory(prefix="varied-", dir=parent))
-            for place, parent in {"disk": (ROOT / "target").resolve(), "tmp": "/tmp"}.items()
+            for place, parent in {"disk": DISK, "tmp": "/tmp"}.items()
         }
         os.environ["HOME"] = places["tmp"]
         data = pathlib.Path(places["tmp"], "data")

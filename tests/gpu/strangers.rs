@@ -16,7 +16,7 @@ use evalmesh::reply::Reply;
 use evalmesh::request::{Program, Request};
 use evalmesh::thread_pool::ThreadPool;
 use futures::executor::block_on;
-use futures::future::select;
+use futures::future::{Either, select};
 
 use crate::Check;
 use crate::conformance::{ends_with, guests_in};
@@ -105,10 +105,13 @@ impl Honest<'_> {
     fn overtake(&mut self, endless: Request) {
         let node = self.node;
         std::thread::scope(|scope| {
-            let (_asking, has_asked) = futures::channel::oneshot::channel::<()>();
+            let (asking, has_asked) = futures::channel::oneshot::channel::<()>();
             let stranger = Box::pin(node.eval(endless.timeout(PATIENCE * 10)));
-            scope.spawn(|| drop(block_on(select(stranger, has_asked))));
+            let is_overtaken =
+                scope.spawn(|| matches!(block_on(select(stranger, has_asked)), Either::Right(_)));
             (0..200).for_each(|_| self.ask());
+            drop(asking);
+            assert!(is_overtaken.join().expect("it does not panic"), "the stranger has ended");
         });
     }
 }
@@ -125,16 +128,17 @@ fn strangers() {
     block_on(node.devices()).expect("devices");
     honest.ask();
     for (name, request, error) in programs() {
-        let is_endless = error.contains("no answer within");
+        let may_time_out = error.contains("no answer within");
         // On a slow machine too, it must get as far as the limit that is tested.
-        let limited = if is_endless { request.clone() } else { request.clone().timeout(PATIENCE) };
+        let limited =
+            if may_time_out { request.clone() } else { request.clone().timeout(PATIENCE) };
         let before = peak_memory();
         let outcome = honest.ask_beside(limited);
         assert!(ends_with(&outcome, &error), "{name}: wanted `{error}`, found {outcome:?}");
         let held = peak_memory().saturating_sub(before);
         assert!(held <= HELD, "{name}: {} MiB", held >> 20);
         println!("   {name}: {} MiB", held >> 20);
-        if is_endless {
+        if error == "no answer within" {
             honest.overtake(request);
             peak_memory(); // this peak must not hide the next one
         }

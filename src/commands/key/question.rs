@@ -27,7 +27,6 @@ use crate::commands::config::patterns::{Glob, any_matches};
 use crate::commands::config::profile;
 use crate::commands::config::profile::Profile;
 use crate::commands::config::project::{Project, SettingsError};
-use crate::compact::SortCompact;
 use crate::id::Digest;
 use crate::memo::contents::file_hash;
 use crate::memo::entry::Key;
@@ -375,8 +374,10 @@ impl Question {
         // Every shell sets these by itself.
         names.retain(|name| name != "PWD" && !SHELL_VARIABLES.contains(&name.as_str()));
         names.retain(|name| name != crate::node::bucket_calls::BUCKET_KEY_VAR);
-        names.sort_compact_by_key(|name| (self.project.profiles().is_ambient(name), name.clone()));
-        names
+        names.sort();
+        let (ambient, others): (Vec<_>, Vec<_>) =
+            names.into_iter().partition(|name| self.project.profiles().is_ambient(name));
+        [others, ambient].concat()
     }
 
     /// Those of them that are not ambient, and the hash of the list that lacks them.

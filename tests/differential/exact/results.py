@@ -19,7 +19,7 @@ PYTHON_TOOLS = ["pytest==9.2.0", "hypothesis==6.179.0"]
 @functools.cache
 def go_cache():
     """One cache for all tests. Their results differ by their directories."""
-    folder = tempfile.mkdtemp(prefix="go-", dir=ROOT / "target/tmp")
+    folder = tempfile.mkdtemp(prefix="go-", dir=ROOT.parent)
     atexit.register(shutil.rmtree, folder)
     return folder
 

@@ -123,10 +123,8 @@ class Case(unittest.TestCase):
     """
 
     def setUp(self):
-        # evalmesh has other rules for files below /tmp.
-        parent = ROOT / "target/tmp"
-        parent.mkdir(parents=True, exist_ok=True)
-        folder = tempfile.TemporaryDirectory(prefix="exact-", dir=parent)
+        # evalmesh has other rules for files below /tmp, and below ROOT cargo reads ROOT/.cargo.
+        folder = tempfile.TemporaryDirectory(prefix="exact-", dir=ROOT.parent)
         self.base = Path(self.enterContext(folder)).resolve()
         inherited = ["PATH", "HOME", "RUSTUP_TOOLCHAIN"]
         self.env = {name: os.environ[name] for name in inherited if name in os.environ} | {
