@@ -96,6 +96,10 @@ impl<'a> Watcher<'a> {
 
     /// Notes whether a job runs code of the project. Any file may be code to an interpreter.
     fn track_own_code(&mut self, compiler: Option<&PartRule>, path: &Path, access: Access) {
+        // A search of the `PATH` tries to execute the name in each directory.
+        if access == Access::Execute && !self.stat.is_file(path) {
+            return;
+        }
         let may_run = compiler.is_none_or(|rule| {
             // The loader also looks for the compiler's own libraries among those of the project.
             let is_macro = rule.loads_macros

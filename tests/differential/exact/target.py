@@ -2,7 +2,7 @@
 not hit without it, and one that needs none must still be shared.
 """
 
-from .support import RUST_DELAY, Case, crate, needs
+from .support import RUST_DELAY, Case, crate, needs, sh
 from .warm import MODE_CRATE, TEST, crate_with_script, mode_setting
 
 LIBRARY = "mkdir -p target/c && cc -c c.c -o target/c/c.o && ar rcsD target/c/libc1.a target/c/c.o"
@@ -87,6 +87,18 @@ std::fs::read("target/tmp/left").unwrap(); }\n""",
         self.checkout(crate({"src/lib.rs": "#[test] fn probe() {}\n"}))
         self.passes(TEST)
         self.assert_is_shared(TEST, SOMETHING="1")
+
+    @needs("cargo")
+    def test_only_a_linker_that_is_found_in_the_project_is_its_code(self):
+        self.checkout(crate({"src/lib.rs": "#[test] fn probe() {}\n", "bin/other": sh()}))
+        self.env["PATH"] = f"{self.here}/bin:{self.env['PATH']}"
+        self.passes(TEST)
+        self.assert_is_shared(TEST, SOMETHING="1")
+
+        self.write({"bin/cc": sh('exec /usr/bin/cc "$@"')})
+        self.prepare("cargo clean")
+        self.passes(TEST)
+        self.assertIn("SOMETHING changed", self.passes(TEST, SOMETHING="2").stderr)
 
     @needs("cargo", "cargo-nextest")
     def test_a_subcommand_does_not_outdate_a_build_script(self):
