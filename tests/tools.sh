@@ -5,7 +5,7 @@ set -euo pipefail
 
 # The package of each program.
 declare -A packages=([ninja]=ninja-build [ctest]=cmake [clang]=clang [clang++]=clang [zstd]=zstd
-    [bwrap]=bubblewrap [socat]=socat [go]=golang-go [meson]=meson)
+    [bwrap]=bubblewrap [socat]=socat [go]=golang-go [meson]=meson [strace]=strace)
 
 missing=()
 for program in "${!packages[@]}"; do

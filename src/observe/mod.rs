@@ -225,6 +225,9 @@ pub(crate) enum Untracked {
     /// A port that the command chose. Binding it fails while another process has it, and shortly
     /// afterwards, so only a success can be cached.
     FixedPort,
+    /// A tracer that takes its calls from a seccomp filter, as `strace --seccomp-bpf` and `proot`
+    /// do. The kernel prefers our filter, so the tracer misses the calls that we intercept.
+    SeccompTracer,
 }
 
 /// An output stream of the command.
@@ -253,8 +256,9 @@ pub(crate) trait EventSink {
     /// Names the process that causes the following events.
     fn set_current_process(&mut self, number: usize);
     /// Whether events are still wanted. If not, calls are resumed without decoding. Processes are
-    /// still announced, and [`Untracked::Setuid`], [`Untracked::IoUring`] and
-    /// [`Untracked::InterruptedCall`] reported, since they mean that observing changes the command.
+    /// still announced, and whatever means that observing changes the command is still reported:
+    /// [`Untracked::Setuid`], [`Untracked::IoUring`], [`Untracked::InterruptedCall`] and
+    /// [`Untracked::SeccompTracer`].
     fn is_tracking(&self) -> bool;
     /// A process is about to access a path.
     fn on_access(&mut self, path: &Path, how: Access);
@@ -558,6 +562,7 @@ impl std::fmt::Display for Untracked {
             Self::Processes => "it looked at other processes, or changed one",
             Self::Unreadable => "one of its calls could not be read",
             Self::Setuid => "it ran a program with more rights (setuid)",
+            Self::SeccompTracer => "a tracer in it relies on seccomp, and may have missed calls",
             Self::IoUring => "it failed without io_uring",
             Self::ForeignArch => "it ran a program for another processor",
             Self::Signal => "a signal from outside reached it",

@@ -20,8 +20,15 @@ impl EventSink for Parts<'_, '_> {
         });
         known.rule = None;
         match (&process.program, process.parent) {
-            (Some(_), _) => {}
-            (None, Some(_)) => known.forks = known.forks.map(|forks| forks + 1),
+            // A shell may replace itself by the last command of a line, such as a second attempt.
+            (Some(_), _) => known.forks = known.forks.filter(|_| !known.has_forked),
+            (None, Some(parent)) => {
+                known.forks = known.forks.map(|forks| forks + 1);
+                known.has_forked = false;
+                if let Some(parent) = self.processes.get_mut(parent) {
+                    parent.has_forked = true;
+                }
+            }
             // Any process without a parent but the first is an orphan.
             (None, None) => known.forks = self.processes.is_empty().then_some(0),
         }

@@ -106,8 +106,8 @@ impl Unrecordable {
 
     /// Whether observation has changed what the command does.
     pub(crate) fn is_due_to_observation(&self) -> bool {
-        use Untracked::{InterruptedCall, IoUring, Setuid};
-        matches!(self, Self::Untracked(Setuid | IoUring | InterruptedCall))
+        use Untracked::{InterruptedCall, IoUring, SeccompTracer, Setuid};
+        matches!(self, Self::Untracked(Setuid | IoUring | InterruptedCall | SeccompTracer))
     }
 
     /// Whether something outside cut this run short, so that it says nothing about the next one.

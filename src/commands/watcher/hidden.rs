@@ -5,7 +5,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::Watcher;
-use super::processes::Use;
+use super::processes::{Use, is_binary};
 use crate::commands::config::part::PartRule;
 use crate::commands::config::profile::Contents;
 use crate::commands::key::input::{Input, Kind, PROCESSOR, WORKSPACE_BY_NAME};
@@ -39,6 +39,14 @@ impl<'a> Watcher<'a> {
             self.track_library(libraries::ALL);
         }
         let traits = self.processes.traits();
+        // A wrapper or linker of unknown kind can read any variable, wherever it is installed.
+        if self.processes.tool().is_none()
+            && self.processes.working_for().is_some()
+            && !(traits.compiles && is_binary(program))
+        {
+            let unit = self.processes.unit();
+            self.processes.units[unit].runs_own_code = true;
+        }
         if let Some(rule) = traits.compiler.filter(|_| traits.is_driver) {
             // The directory of a part is in its key. Any other may be named after the checkout.
             let is_known = self.question.is_compiler()

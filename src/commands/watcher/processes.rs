@@ -95,6 +95,8 @@ pub(super) struct Unit<'a> {
     pub(super) is_test: bool,
     /// The directory that `job_folder` names, if it is a build script.
     pub(super) script_folder: Option<PathBuf>,
+    /// The directory of the package for which cargo has started it.
+    pub(super) package: Option<PathBuf>,
     /// The program, if it runs or links a test of go.
     pub(super) go_test: Option<PathBuf>,
     pub(super) is_go_link: bool,
@@ -103,6 +105,12 @@ pub(super) struct Unit<'a> {
 impl Unit<'_> {
     pub(super) fn has_used(&self, used: &Use) -> bool {
         self.known_uses.contains(used)
+    }
+
+    pub(super) fn add_use(&mut self, used: Use) {
+        if self.known_uses.insert(used.clone()) {
+            self.uses.push(used);
+        }
     }
 }
 
@@ -281,11 +289,20 @@ impl<'a> Processes<'a> {
     /// Notes a use by the current process. Outside of builds, nothing asks for them.
     pub(super) fn add_use(&mut self, used: impl FnOnce() -> Use) {
         if self.unit() != ROOT {
-            let (used, unit) = (used(), &mut self.units[self.current.1]);
-            if unit.known_uses.insert(used.clone()) {
-                unit.uses.push(used);
-            }
+            self.units[self.current.1].add_use(used());
         }
+    }
+
+    /// If the current process is a build tool within a job of a tool with a cache, as under a
+    /// build script of cargo: that job. Its result depends on all that the inner tool examines.
+    pub(super) fn job_around_tool(&self) -> Option<UnitId> {
+        self.tool()?;
+        let units = self.ancestors(self.unit()).take_while(|it| !self.units[*it].is_test);
+        let has_cache = |tool: &Tool<'_>| !tool.profile.caches.is_empty();
+        units.skip(1).find(|unit| {
+            let parent = self.units[*unit].parent.map(|it| &self.units[it]);
+            parent.and_then(|it| it.tool.as_ref()).is_some_and(has_cache)
+        })
     }
 
     pub(super) fn has_build_tool(&self) -> bool {
@@ -477,6 +494,7 @@ impl<'a> Processes<'a> {
             tool.profile.parts.iter().any(|rule| rule.kind == kind && rule.is_child(&program.path))
         };
         let (is_test, is_script) = (is(PartKind::Test), is(PartKind::Script));
+        let has_cache = !tool.profile.caches.is_empty();
         // make hands on the options that its makefile has added, as with `MAKEFLAGS += -B`.
         let value = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
         self.always_runs =
@@ -485,6 +503,9 @@ impl<'a> Processes<'a> {
         let beside = folder.and_then(|it| it.parent()?.canonicalize().ok());
         self.job_folders.extend(beside.map(|beside| (beside, unit)));
         self.units[unit].is_test |= is_test;
+        if self.units[unit].package.is_none() && has_cache {
+            self.units[unit].package = value("CARGO_MANIFEST_DIR").map(PathBuf::from);
+        }
         if is_script {
             self.units[unit].script_folder = folder.and_then(|it| it.canonicalize().ok());
         }
@@ -517,8 +538,12 @@ impl<'a> Processes<'a> {
 
 /// Whether a program is no script, and none of the project's.
 fn is_installed_binary(program: &Program, dirs: &BaseDirs) -> bool {
-    !program.executable.starts_with(&dirs.workspace)
-        && program.path.canonicalize().is_ok_and(|it| it == program.executable)
+    !program.executable.starts_with(&dirs.workspace) && is_binary(program)
+}
+
+/// Whether a program is no script. The executable of a script is its interpreter.
+pub(super) fn is_binary(program: &Program) -> bool {
+    program.path.canonicalize().is_ok_and(|it| it == program.executable)
 }
 
 /// Whether it is only by the name of a script of the project that a program has this profile, as

@@ -152,6 +152,8 @@ impl Watcher<'_> {
                 if targets.is_none() || exposure == Exposure::Content || self.is_tool_setting(path)
                 {
                     self.processes.add_use(|| Use::Path(path.into()));
+                } else if let Some(job) = self.processes.job_around_tool() {
+                    self.processes.units[job].add_use(Use::Path(path.into()));
                 }
                 // A path right beside the workspace is left to `implied_inputs`.
                 if locations::is_named_after_workspace(path, &self.question.dirs)
@@ -321,6 +323,10 @@ impl Watcher<'_> {
         }
         if is_in_cache && self.stat.is_file(path) {
             self.note_finder(path);
+            // The inner tool may skip work, and then the job does not read what that was made from.
+            if let Some(job) = self.processes.job_around_tool() {
+                self.processes.taint_unit(job);
+            }
         }
         let is_read_by_job = exposure == Exposure::Content && self.processes.tool().is_none();
         if let Some(derived) = self.derived.get_mut(path).filter(|_| is_read_by_job)
@@ -347,6 +353,8 @@ impl Watcher<'_> {
         }
         if self.processes.tool().is_none() {
             self.processes.add_use(|| Use::Listing(dir.into()));
+        } else if let Some(job) = self.processes.job_around_tool() {
+            self.processes.units[job].add_use(Use::Listing(dir.into()));
         }
         if self.is_new(dir) {
             return self.reject_foreign_entries(dir, 1);

@@ -4,6 +4,7 @@
 //! Invariant: a run that starts anything but known compilers depends on both.
 
 use super::Watcher;
+use super::processes::is_binary;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::key::variables::{JOBSERVER, LAYOUT};
@@ -27,9 +28,7 @@ impl Watcher<'_> {
         if !self.question.is_compiler() {
             return;
         }
-        // The executable of a script is its interpreter.
-        let is_binary = program.path.canonicalize().is_ok_and(|it| it == program.executable);
-        let found = if !is_binary || !self.processes.traits().compiles {
+        let found = if !is_binary(program) || !self.processes.traits().compiles {
             Toolchain::Unknown
         } else if SYSTEM_DIRS.iter().any(|dir| program.executable.starts_with(dir)) {
             Toolchain::System

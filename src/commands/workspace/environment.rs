@@ -40,7 +40,10 @@ impl Environment {
     /// Adds the assignments and the files of settings on a command line.
     pub(crate) fn with_arguments(mut self, args: &[String], dirs: &BaseDirs) -> Self {
         let fingerprint = |value: &str| variables::fingerprint(Some(&value.into()), dirs);
-        self.0.extend(settings_files(args).map(|it| (format!("{CONFIG}{it}"), fingerprint(""))));
+        // A later setting overrides an earlier one, so the place of a file counts.
+        for (place, file) in config_values(args).enumerate().filter(|(_, it)| !it.contains('=')) {
+            self.0.insert(format!("{CONFIG}{file}"), fingerprint(&place.to_string()));
+        }
         for arg in args {
             let Some((name, value)) = assignment(arg) else { continue };
             // make prefers its argument to a variable, and cargo usually does the opposite.
@@ -141,10 +144,12 @@ fn values_of<'a>(option: &'a str, args: &'a [String]) -> impl Iterator<Item = &'
     })
 }
 
-fn settings_files(args: &[String]) -> impl Iterator<Item = &str> {
-    let separate = args.windows(2).filter(|pair| pair[0] == "--config").map(|pair| &*pair[1]);
-    let joined = args.iter().filter_map(|arg| arg.strip_prefix(CONFIG));
-    separate.chain(joined).filter(|value| !value.contains('='))
+/// The files and assignments that are given with `--config`, in their order.
+fn config_values(args: &[String]) -> impl Iterator<Item = &str> {
+    args.iter().enumerate().filter_map(|(index, arg)| match arg.as_str() {
+        "--config" => args.get(index + 1).map(String::as_str),
+        _ => arg.strip_prefix(CONFIG),
+    })
 }
 
 /// The name and value in an argument such as `CFLAGS+=-g` or cargo's `--config=env.MODE="a"`.

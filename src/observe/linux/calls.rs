@@ -105,7 +105,7 @@ pub(super) enum Syscall {
     },
     /// Sets what a signal does. The arguments are the signal and a pointer to the new action.
     SetHandler,
-    /// Begins a `ptrace`. The arguments are the request and the thread.
+    /// Begins or sets up a `ptrace`. The arguments are the request and the thread.
     Trace,
     /// Starts a thread or process. The first argument points to the flags, so only the observer,
     /// not the filter, can tell whether they make a namespace.
@@ -186,8 +186,11 @@ const NAMESPACES: i32 = libc::CLONE_NEWNS
 
 /// `PTRACE_TRACEME`, with which a thread asks its parent to trace it.
 pub(super) const TRACE_ME: u32 = 0;
-/// That, `PTRACE_ATTACH` and `PTRACE_SEIZE`: the requests that begin a tracing.
-const ATTACH: &[u32] = &[TRACE_ME, 16, 0x4206];
+/// `PTRACE_SETOPTIONS` and `PTRACE_SEIZE`. Their fourth argument holds the tracer's options.
+pub(super) const SET_OPTIONS: u32 = 0x4200;
+pub(super) const SEIZE: u32 = 0x4206;
+/// These and `PTRACE_ATTACH`: the requests that begin a tracing, or set it up.
+const ATTACH: &[u32] = &[TRACE_ME, 16, SET_OPTIONS, SEIZE];
 
 /// The signals for which it matters whether the command has sent them itself.
 const FATAL: &[u32] = &[libc::SIGKILL.cast_unsigned(), libc::SIGTERM.cast_unsigned()];

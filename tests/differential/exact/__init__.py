@@ -12,6 +12,7 @@ from .flags import Flags
 from .forgiven import Forgiven
 from .guests import Guests
 from .hosts import Hosts
+from .inner_tools import InnerTools
 from .kept import Kept
 from .moments import Moments
 from .neighbors import Neighbors
@@ -35,7 +36,7 @@ from .writers import Writers
 
 __all__ = [
     "Adopted", "Beside", "Caches", "Directories", "Flags", "Forgiven", "GoResults", "Guests",
-    "Hosts", "Kept", "Moments", "Neighbors", "Outside", "OwnWork", "Paths", "Processes",
-    "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Settings", "Sources", "Target",
-    "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
+    "Hosts", "InnerTools", "Kept", "Moments", "Neighbors", "Outside", "OwnWork", "Paths",
+    "Processes", "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Settings",
+    "Sources", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
 ]

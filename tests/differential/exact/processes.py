@@ -329,6 +329,14 @@ class Processes(Case):
         done = self.passes("./app")
         self.assertEqual(done.stdout, "TracerPid:\t0\n", done)
 
+    @needs("strace")
+    def test_a_tracer_that_relies_on_seccomp_runs_unobserved(self):
+        self.checkout({})
+        line = "strace -f -e trace=openat {} cat title"
+        self.assertIn('"title"', self.passes(line.format("")).stderr)
+        self.assertIn("relies on seccomp", self.passes(line.format("--seccomp-bpf")).stderr)
+        self.assertIn('"title"', self.passes(line.format("--seccomp-bpf")).stderr)
+
     def test_a_script_gets_its_path_as_it_was_typed(self):
         self.checkout({"tools/show": sh('echo "$0"'), "job": sh("$RUN tools/show")})
         for command in ["tools/show", "./job", "--timeout 1m ./tools/../tools/show"]:

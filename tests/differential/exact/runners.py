@@ -63,6 +63,13 @@ assert_eq!(time, std::time::UNIX_EPOCH) }}\n""",
         self.retitle()
         self.assert_fails_as_bare("./job")
 
+    @needs("cargo")
+    def test_a_shell_replaces_itself_by_a_second_attempt(self):
+        self.checkout(crate({"src/lib.rs": f"#[test] fn probe() {{ {RUST_DELAY} }}\n"}))
+        self.assertNotIn("may set time limits or retry", self.passes("cargo test").stderr)
+        done = self.passes("bash -c 'cat missing || cargo test'")
+        self.assertIn("may set time limits or retry", done.stderr)
+
     @needs("ctest", "cc")
     def test_a_fixture_cleans_up_although_it_once_found_nothing(self):
         self.checkout({

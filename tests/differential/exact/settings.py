@@ -1,5 +1,7 @@
 """cargo keeps what an earlier run has built with other settings. A new clone would not."""
 
+import hashlib
+import json
 import shutil
 from pathlib import Path
 
@@ -117,3 +119,49 @@ println!("cargo:rustc-env=SEEN={}", done.stdout.starts_with(&[0]) as u8) }
         }, '[dependencies]\nb = { path = "b" }\n')
         line = "cargo clippy {} --no-deps -- -Dwarnings"
         self.check_clone(files, line.format("-p app"), line.format("--workspace"))
+
+    @needs("cargo")
+    def test_a_file_of_settings_has_the_name_of_rustups(self):
+        command = "cargo test --config settings.toml"
+        self.checkout(crate(FILES) | {"settings.toml": '[env]\nMODE = "1"\n'})
+        self.passes(command)
+        changed = {"settings.toml": '[env]\nMODE = "2"\n'}
+        self.write(changed)
+        self.passes(command)
+        self.checkout(crate(FILES) | changed, "second")
+        self.assert_fails_as_bare(command)
+
+    @needs("cargo")
+    def test_files_of_settings_change_their_order(self):
+        files = crate(FILES) | {f"{mode}.toml": f'[env]\nMODE = "{mode}"\n' for mode in "12"}
+        line = "cargo test --config {}.toml --config={}.toml"
+        self.check_clone(files, line.format(2, 1), line.format(1, 2))
+
+    @needs("cargo", "cc")
+    def test_a_linker_outside_the_project_reads_a_variable(self):
+        write(self.base, {"own-cc": sh('[ "$MODE" = 1 ] && exec cc "$@"')})
+        setting = f"[target.'cfg(all())']\nlinker = \"{self.base}/own-cc\"\n"
+        files = crate({"src/lib.rs": "#[test] fn t() {}\n", ".cargo/config.toml": setting})
+        self.checkout(files)
+        self.passes("cargo test", MODE="1")
+        self.passes("cargo test", MODE="2")
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("cargo test", MODE="2")
+
+    @needs("cargo")
+    def test_a_vendored_file_no_longer_has_its_checksum(self):
+        package = {"Cargo.toml": '[package]\nname = "b"\nversion = "1.0.0"\nedition = "2021"\n'}
+        package |= {"src/lib.rs": "", "NOTES": "as published"}
+        sums = {name: hashlib.sha256(text.encode()).hexdigest() for name, text in package.items()}
+        package[".cargo-checksum.json"] = json.dumps({"files": sums, "package": None})
+        files = crate({f"vendor/b/{name}": text for name, text in package.items()} | {
+            "src/lib.rs": "",
+            ".cargo/config.toml":
+                '[source]\ncrates-io.replace-with = "own"\nown.directory = "vendor"\n',
+        }, '[dependencies]\nb = "1"\n')
+        self.checkout(files)
+        self.passes("cargo check")
+        self.write({"src/lib.rs": "\n"})
+        self.passes("cargo check")
+        self.checkout(files | {"src/lib.rs": "\n", "vendor/b/NOTES": "edited"}, "second")
+        self.assert_fails_as_bare("cargo check")

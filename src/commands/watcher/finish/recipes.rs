@@ -207,8 +207,13 @@ impl Watcher<'_> {
                 let counts =
                     |path: &Path| tool.is_setting(path) && (self.was_read(path) || !exists(path));
                 // Nor does it track where it has found the programs for its jobs.
+                // It compares a vendored package with its checksums only when it builds that.
+                let vendored = self.vendored_package(child, parent);
+                let is_verified = |path: &Path| {
+                    vendored.as_ref().is_some_and(|it| path.starts_with(it)) && self.was_read(path)
+                };
                 let settings = outer.uses.iter().filter(|it| match it {
-                    Use::Path(path) => counts(path),
+                    Use::Path(path) => counts(path) || is_verified(path),
                     Use::Program(_) => true,
                     _ => false,
                 });
@@ -223,6 +228,14 @@ impl Watcher<'_> {
             child = parent;
         }
         sources
+    }
+
+    /// The directory of a job's package, if its tool has read a list of checksums there.
+    fn vendored_package(&self, job: UnitId, tool: UnitId) -> Option<PathBuf> {
+        let units = &self.processes.units;
+        let package = units[job].package.as_ref()?.canonicalize().ok()?;
+        let checksums = Use::Path(package.join(".cargo-checksum.json").into());
+        units[tool].has_used(&checksums).then_some(package)
     }
 
     /// The source for something that the units of a `job` used, or else the tool around it.

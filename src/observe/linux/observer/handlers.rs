@@ -8,10 +8,10 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use super::Observer;
-use crate::observe::EventSink;
-use crate::observe::system::calls::{Syscall, TRACE_ME, int_arg};
+use crate::observe::system::calls::{SEIZE, SET_OPTIONS, Syscall, TRACE_ME, int_arg};
 use crate::observe::system::sys::{self, Notification};
 use crate::observe::system::tracer::ERESTARTNOINTR;
+use crate::observe::{EventSink, Untracked};
 
 impl Observer {
     /// Handles any call of process `pid`. Returns the errno with which it must fail, if any.
@@ -27,6 +27,9 @@ impl Observer {
         let member = self.tree.member(pid)?;
         self.signals.on_call(notification, member.handlers, member.has_threads, sink);
         self.signals.update_suspects(notification.id, pid, member.handlers);
+        if matches!(call, Some(Syscall::Trace)) && asks_for_seccomp_stops(args) {
+            sink.on_untracked(Untracked::SeccompTracer);
+        }
         let released = match call? {
             Syscall::SetHandler => {
                 let mut action = [0; 16];
@@ -56,6 +59,7 @@ impl Observer {
                 self.signals.on_send(notification, int_arg(args[signal]));
                 return None;
             }
+            Syscall::Trace if args[0] == u64::from(SET_OPTIONS) => return None,
             // A thread can have only one tracer.
             Syscall::Trace if args[0] == u64::from(TRACE_ME) => thread,
             Syscall::Trace => int_arg(args[1]).cast_unsigned(),
@@ -88,4 +92,10 @@ impl Observer {
         let flags = flags | u64::from(libc::SA_RESTART.cast_unsigned());
         memory.write_all_at(&flags.to_ne_bytes(), call.args[1] + size_of::<u64>() as u64)
     }
+}
+
+/// Whether the arguments of `ptrace` ask for the stops that a filter causes.
+fn asks_for_seccomp_stops(args: &[u64; 6]) -> bool {
+    [SET_OPTIONS, SEIZE].map(u64::from).contains(&args[0])
+        && int_arg(args[3]) & libc::PTRACE_O_TRACESECCOMP != 0
 }
