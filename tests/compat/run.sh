@@ -7,6 +7,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
+# The checks have no network, so all that they need is installed first.
+tests/drivers.sh
 tests/clients/run.sh install
 status=0
 tests/compat/facts.py || status=1
