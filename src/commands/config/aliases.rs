@@ -35,6 +35,20 @@ pub(crate) fn hiding_rules_in_variables(
     env: &[(OsString, OsString)],
     args: &[String],
 ) -> Option<String> {
+    find(profile, &table_in_variables(profile, env)?, args)
+}
+
+/// The arguments with the aliases in variables replaced.
+pub(crate) fn expanded_by_variables(
+    profile: &Profile,
+    env: &[(OsString, OsString)],
+    args: &[String],
+) -> Vec<String> {
+    let aliases = table_in_variables(profile, env).unwrap_or_default();
+    args.iter().flat_map(|arg| expand(&aliases, arg, MAX_DEPTH)).collect()
+}
+
+fn table_in_variables(profile: &Profile, env: &[(OsString, OsString)]) -> Option<Table> {
     let prefix = profile.build.as_ref()?.alias_prefix.as_ref()?;
     let mut aliases = Table::new();
     for (name, value) in env {
@@ -46,7 +60,7 @@ pub(crate) fn hiding_rules_in_variables(
             aliases.insert(alias, value.to_string_lossy().into_owned().into());
         }
     }
-    find(profile, &aliases, args)
+    Some(aliases)
 }
 
 fn find(profile: &Profile, aliases: &Table, args: &[String]) -> Option<String> {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::message::Message;
 use super::{Known, Parts};
+use crate::commands::config::part::PartKind;
 use crate::commands::lookup::nested::LOCAL_MARKER;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Watcher;
@@ -19,21 +20,18 @@ impl EventSink for Parts<'_, '_> {
             self.running.get_mut(part).map(|part| *number = part.announce(process)).is_some()
         });
         known.rule = None;
-        match (&process.program, process.parent) {
-            // A shell may replace itself by the last command of a line, such as a second attempt.
-            (Some(_), _) => known.forks = known.forks.filter(|_| !known.has_forked),
-            (None, Some(parent)) => {
-                known.forks = known.forks.map(|forks| forks + 1);
-                known.has_forked = false;
-                if let Some(parent) = self.processes.get_mut(parent) {
-                    parent.has_forked = true;
-                }
-            }
-            // Any process without a parent but the first is an orphan.
-            (None, None) => known.forks = self.processes.is_empty().then_some(0),
-        }
         self.whole.set_current_process(process.parent.unwrap_or(usize::MAX));
         let launchers = self.whole.profiles();
+        let runs_tests =
+            launchers.iter().flat_map(|it| &it.parts).any(|it| it.kind == PartKind::Test);
+        known.forks = match (&process.program, process.parent) {
+            // Any other program may have set an alarm or made a first attempt before its `exec`.
+            (Some(_), _) => known.forks.filter(|_| !known.has_program || runs_tests),
+            (None, Some(_)) => known.forks.map(|forks| forks + 1),
+            // Any process without a parent but the first is an orphan.
+            (None, None) => self.processes.is_empty().then_some(0),
+        };
+        known.has_program = process.program.is_some();
         self.whole.on_process(process.clone());
         self.current = self.processes.len();
         if let Some(program) = &process.program

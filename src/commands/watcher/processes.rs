@@ -4,6 +4,8 @@
 //! a *job*, together with all descendants. A file that a job writes is made from what that job
 //! read, not from everything that the command read.
 
+mod start;
+
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
@@ -11,22 +13,19 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+pub(super) use self::start::is_binary;
 use super::FastMap;
 use super::modes::Capture;
 use crate::commands::config::aliases;
-use crate::commands::config::part::{PartKind, PartRule};
+use crate::commands::config::part::PartRule;
 use crate::commands::config::patterns::any_matches;
-use crate::commands::config::profile::{
-    Build, GitUse, Profile, Profiles, Results, find_option, is_check,
-};
+use crate::commands::config::profile::{Build, GitUse, Profile, Profiles, Results};
 use crate::commands::config::project::Project;
-use crate::commands::key::identity::Identity;
 use crate::commands::key::input::Input;
 use crate::commands::key::question::Question;
-use crate::commands::repository;
-use crate::commands::workspace::environment::Environment;
+use crate::commands::workspace::environment::{Environment, config_values};
 use crate::memo::state::BaseDirs;
-use crate::observe::{Process, Program};
+use crate::observe::Process;
 
 /// An index into [`Processes::units`].
 pub(super) type UnitId = usize;
@@ -122,6 +121,11 @@ pub(super) struct Tool<'a> {
 }
 
 impl Tool<'_> {
+    /// Whether it builds into a cache of its own, as cargo does.
+    pub(super) fn has_cache(&self) -> bool {
+        !self.profile.caches.is_empty()
+    }
+
     /// Whether a program with this name and these arguments is one of its `helpers`.
     fn is_helper(&self, name: &[u8], args: &[String]) -> bool {
         if args.iter().any(|arg| any_matches(&self.build.helpers_unless, arg)) {
@@ -138,10 +142,12 @@ impl Tool<'_> {
         any_matches(&self.build.settings, path) && !any_matches(&self.build.not_settings, path)
     }
 
-    /// Whether it finds such a file by its name, in the folder in which it runs or in a parent.
+    /// Whether it may have found such a file from the folder in which it runs: there or in a parent
+    /// by its usual name, or by a name on its command line.
     pub(super) fn is_setting_of_folder(&self, path: &Path) -> bool {
         let mut names = self.build.settings.iter().filter_map(|it| it.strip_prefix("*/"));
         names.any(|name| path.ends_with(name))
+            || config_values(&self.args).any(|it| Path::new(it).file_name() == path.file_name())
     }
 }
 
@@ -182,8 +188,9 @@ pub(super) struct Processes<'a> {
     all: Vec<(Rc<Traits<'a>>, UnitId)>,
     current: (Rc<Traits<'a>>, UnitId),
     pub(super) units: Vec<Unit<'a>>,
-    /// The newest job for each folder in which its tool stores its output; see `job_folder`.
-    job_folders: HashMap<PathBuf, UnitId>,
+    /// The newest job of a tool for each folder in which that stores its output; see `job_folder`.
+    /// The jobs of an inner tool inherit the variable, so the folder alone does not tell.
+    job_folders: HashMap<(UnitId, PathBuf), UnitId>,
     /// How many changes the command has made.
     changes: u64,
     /// The last change of each path, once a build tool has started.
@@ -278,12 +285,12 @@ impl<'a> Processes<'a> {
     /// skip the others. But a tool with a cache decides by itself, whoever has started it, and so
     /// does one that a test has started.
     pub(super) fn invoked_tool(&self, unit: UnitId) -> Option<&Tool<'a>> {
-        let innermost = self.tools(unit).next()?.profile;
-        let counts =
-            |tool: &&Tool<'a>| innermost.caches.is_empty() || std::ptr::eq(tool.profile, innermost);
+        if let Some(tool) = self.tools(unit).next().filter(|it| it.has_cache()) {
+            return Some(tool);
+        }
         let units = self.ancestors(unit).map(|unit| &self.units[unit]);
         let inner = units.skip_while(|it| it.tool.is_none()).take_while(|it| !it.is_test);
-        inner.filter_map(|unit| unit.tool.as_ref()).filter(counts).last()
+        inner.filter_map(|unit| unit.tool.as_ref()).last()
     }
 
     /// Notes a use by the current process. Outside of builds, nothing asks for them.
@@ -298,10 +305,9 @@ impl<'a> Processes<'a> {
     pub(super) fn job_around_tool(&self) -> Option<UnitId> {
         self.tool()?;
         let units = self.ancestors(self.unit()).take_while(|it| !self.units[*it].is_test);
-        let has_cache = |tool: &Tool<'_>| !tool.profile.caches.is_empty();
         units.skip(1).find(|unit| {
             let parent = self.units[*unit].parent.map(|it| &self.units[it]);
-            parent.and_then(|it| it.tool.as_ref()).is_some_and(has_cache)
+            parent.and_then(|it| it.tool.as_ref()).is_some_and(Tool::has_cache)
         })
     }
 
@@ -373,8 +379,7 @@ impl<'a> Processes<'a> {
     /// The tool with a cache that the current process is, or for which it builds.
     pub(super) fn working_for(&self) -> Option<UnitId> {
         let mut units = self.ancestors(self.unit()).take_while(|it| !self.units[*it].is_test);
-        let has_cache = |tool: &Tool<'_>| !tool.profile.caches.is_empty();
-        units.find(|unit| self.units[*unit].tool.as_ref().is_some_and(has_cache))
+        units.find(|unit| self.units[*unit].tool.as_ref().is_some_and(Tool::has_cache))
     }
 
     /// Whether others have changed a path since a unit began, so that it may have seen another
@@ -389,136 +394,15 @@ impl<'a> Processes<'a> {
         for unit in self.ancestors(self.unit()).collect::<Vec<_>>() {
             self.units[unit].has_written = true;
         }
-        let job = path.parent().and_then(|dir| self.job_folders.get(dir));
-        job.filter(|_| self.tool().is_some()).copied().unwrap_or(self.unit())
-    }
-
-    /// The traits and unit of a program that starts within `unit`.
-    fn start(
-        &mut self,
-        program: &Program,
-        parent: &Traits<'a>,
-        mut unit: UnitId,
-    ) -> (Rc<Traits<'a>>, UnitId) {
-        let text = |text: &OsString| text.to_string_lossy().into_owned();
-        let line: Vec<_> = program.args.iter().map(text).collect();
-        let args = line.get(1..).unwrap_or_default();
-        let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
-        let (executable, always_runs) = (program.executable.clone(), parent.always_runs);
-        let mut traits =
-            Traits { executable, always_runs, compiler: parent.compiler, ..Traits::default() };
-        self.classify_job(unit, program);
-        if parent.go_env.is_some() {
-            unit = self.add_go_test(unit, &line).unwrap_or(unit);
+        let writer = self.unit();
+        let mut folders = path.ancestors().skip(1).take(2).filter(|_| self.tool().is_some());
+        let job = folders.find_map(|dir| self.job_folders.get(&(writer, dir.to_owned())));
+        let Some(job) = job.copied() else { return writer };
+        // It was not recognized as a build script, so the cache has an unknown layout.
+        if self.units[job].script_folder.is_none() {
+            self.taint_unit(job);
         }
-        let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
-        traits.is_helper = self.tools(unit).any(|it| it.is_helper(name, args))
-            && is_installed_binary(program, self.dirs);
-        traits.overwrites_outputs = traits.is_helper;
-        let profiles = self.profiles_of(program, args, parent);
-        traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
-        traits.is_captured = parent.is_captured || self.capture.on_program(program, &profiles);
-        for (profile, own_args) in profiles {
-            if let Some(folder) = profile.probes_at_start.as_deref().and_then(variable) {
-                traits.first_probe = RefCell::new(Some(folder.into()));
-            }
-            traits.compiles |= profile.compiles;
-            traits.refreshes_index |= profile.has_any(&profile.refreshes_index, own_args)
-                && repository::uses_usual_index(&program.env);
-            if let Some(rule) = profile.parts.iter().find(|rule| rule.drives(parent.compiler)) {
-                (traits.compiler, traits.is_driver) = (Some(rule), true);
-            }
-            let found = profile.always_runs_with(own_args, &variable).or_else(|| {
-                let alias = aliases::hiding_rules_in_variables(profile, &program.env, own_args)?;
-                Some(format!("the alias {alias}"))
-            });
-            traits.always_runs |= found.is_some();
-            self.always_runs = self.always_runs.take().or(found);
-            // Outside of a build, a generator's script leaves a file alone if it has the content.
-            let is_script = profile.compares_times
-                && self.innermost_tool(unit).is_none()
-                && own_args.iter().any(|it| it == "-E" || it.starts_with("-P"));
-            let operand = args[..args.len() - own_args.len()].last();
-            let is_tool = self.profiles.is_of_project(profile)
-                || !is_own_script(program, operand, profile, self.dirs);
-            traits.overwrites_outputs |= profile.overwrites_outputs && is_tool && !is_script;
-            if find_option(&profile.git_matters, own_args).is_none() {
-                traits.git = traits.git.max(profile.git);
-            }
-            if let (Some(build), None, true) = (&profile.build, &self.units[unit].tool, is_tool) {
-                let env = Arc::new(self.environment_of_tool(program, args, build));
-                unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));
-            }
-            traits.results = traits.results.or(profile.results);
-            traits.profiles.push(profile);
-        }
-        if traits.results == Some(Results::Go) && args.iter().any(|arg| arg == "test") {
-            let env = Environment::new(&program.env, &[], self.dirs);
-            traits.go_env = Some(Arc::new(env.with_identity(Identity::of_child(program.pid))));
-        }
-        (Rc::new(traits), unit)
-    }
-
-    fn environment_of_tool(&self, tool: &Program, args: &[String], build: &Build) -> Environment {
-        let given = Environment::new(self.env, &[], self.dirs);
-        Environment::new(&tool.env, args, self.dirs)
-            .with_own(&given, |name| !self.project.passes(name.as_ref()))
-            .with_options(&build.job_variables, args)
-    }
-
-    /// The profiles that apply to a program, each with the arguments that are meant for it.
-    fn profiles_of<'t>(
-        &self,
-        program: &Program,
-        args: &'t [String],
-        parent: &Traits<'a>,
-    ) -> Vec<(&'a Profile, &'t [String])> {
-        // `cargo` is often a symlink to `rustup`, and `sh` one to `dash`.
-        let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
-        let mut profiles = self.profiles.of(&[&names[0], &names[1]], args);
-        // A compiler vouches for the programs that it starts, which are large to search.
-        profiles.retain(|(profile, _)| {
-            let is_vouched_for =
-                parent.compiles && profile.parts.iter().all(|it| it.never.is_some());
-            is_vouched_for || profile.identifies(&program.executable)
-        });
-        profiles
-    }
-
-    /// If `unit` is a job of a build tool, notes whether the program is a test or a build script.
-    fn classify_job(&mut self, unit: UnitId, program: &Program) {
-        let Some(tool) = self.units[unit].parent.and_then(|it| self.units[it].tool.as_ref()) else {
-            return;
-        };
-        let is = |kind| {
-            tool.profile.parts.iter().any(|rule| rule.kind == kind && rule.is_child(&program.path))
-        };
-        let (is_test, is_script) = (is(PartKind::Test), is(PartKind::Script));
-        let has_cache = !tool.profile.caches.is_empty();
-        // make hands on the options that its makefile has added, as with `MAKEFLAGS += -B`.
-        let value = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
-        self.always_runs =
-            self.always_runs.take().or_else(|| tool.profile.always_runs_with(&[], &value));
-        let folder = tool.build.job_folder.as_deref().and_then(value).map(Path::new);
-        let beside = folder.and_then(|it| it.parent()?.canonicalize().ok());
-        self.job_folders.extend(beside.map(|beside| (beside, unit)));
-        self.units[unit].is_test |= is_test;
-        if self.units[unit].package.is_none() && has_cache {
-            self.units[unit].package = value("CARGO_MANIFEST_DIR").map(PathBuf::from);
-        }
-        if is_script {
-            self.units[unit].script_folder = folder.and_then(|it| it.canonicalize().ok());
-        }
-    }
-
-    /// Adds a unit for a child of go that is skipped if go has the result of a test.
-    fn add_go_test(&mut self, parent: UnitId, line: &[String]) -> Option<UnitId> {
-        let (program, is_link) = go_test_program(line)?;
-        let program = program.parent()?.canonicalize().ok()?.join(program.file_name()?);
-        let unit = self.add_unit(parent, None);
-        self.units[unit].go_test = Some(program);
-        self.units[unit].is_go_link = is_link;
-        Some(unit)
+        job
     }
 
     fn add_unit(&mut self, parent: UnitId, tool: Option<Tool<'a>>) -> UnitId {
@@ -534,49 +418,4 @@ impl<'a> Processes<'a> {
         });
         id
     }
-}
-
-/// Whether a program is no script, and none of the project's.
-fn is_installed_binary(program: &Program, dirs: &BaseDirs) -> bool {
-    !program.executable.starts_with(&dirs.workspace) && is_binary(program)
-}
-
-/// Whether a program is no script. The executable of a script is its interpreter.
-pub(super) fn is_binary(program: &Program) -> bool {
-    program.path.canonicalize().is_ok_and(|it| it == program.executable)
-}
-
-/// Whether it is only by the name of a script of the project that a program has this profile, as
-/// with `./go` and `node make`. `operand` is the script, if an interpreter has got it.
-fn is_own_script(
-    program: &Program,
-    operand: Option<&String>,
-    profile: &Profile,
-    dirs: &BaseDirs,
-) -> bool {
-    let is_own = |path: &Path| {
-        path.starts_with(&dirs.workspace) && !path.iter().any(|name| name == "node_modules")
-    };
-    if let Some(script) = operand {
-        return is_own(&program.cwd.as_ref().unwrap_or(&dirs.workspace).join(script));
-    }
-    let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
-    is_own(&program.path)
-        && any_matches(&profile.programs, name)
-        && program.path.canonicalize().is_ok_and(|it| it != program.executable && is_own(&it))
-}
-
-/// The test program that a child of go runs or links, and whether it links it. With `-exec` or
-/// `-toolexec`, the command line starts with another program.
-fn go_test_program(line: &[String]) -> Option<(&Path, bool)> {
-    line.windows(3)
-        .find_map(|words| {
-            let output = Path::new(&words[2]);
-            let is_link = words[0].ends_with("/link") && words[1] == "-o";
-            (is_link && output.extension()? == "test").then_some((output, true))
-        })
-        .or_else(|| {
-            let run = line.windows(2).find(|words| words[1].starts_with("-test.testlogfile="))?;
-            Some((Path::new(&run[0]), false))
-        })
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::processes::Use;
+use super::processes::{Tool, Use};
 use super::versions::{self, Version};
 use super::{AccessedPath, Derived, Exposure, Listing, Watcher, exists, fingerprint};
 use crate::commands::config::aliases;
@@ -280,6 +280,7 @@ impl Watcher<'_> {
         }
         if contents == Contents::Built {
             self.note_look(path, exposure);
+            self.note_look_of_inner_tool(path);
         }
         if self.is_changed(path) {
             return;
@@ -293,6 +294,18 @@ impl Watcher<'_> {
             && self.question.project.profiles().describes_last_run(path)
         {
             self.add_other_input(Input::at(Kind::State, path, &self.question.dirs));
+        }
+    }
+
+    /// A build tool within a job skips the work for a file that it finds, and then the job does not
+    /// read what that was made from. make also examines what other jobs have just provided.
+    fn note_look_of_inner_tool(&mut self, path: &Path) {
+        let Some(job) = self.processes.job_around_tool() else { return };
+        let is_found = !self.is_changed(path)
+            || self.processes.tool().is_some_and(Tool::has_cache)
+                && !self.processes.is_changed_within(path, job);
+        if is_found && self.stat.is_file(path) {
+            self.processes.taint_unit(job);
         }
     }
 
@@ -323,10 +336,6 @@ impl Watcher<'_> {
         }
         if is_in_cache && self.stat.is_file(path) {
             self.note_finder(path);
-            // The inner tool may skip work, and then the job does not read what that was made from.
-            if let Some(job) = self.processes.job_around_tool() {
-                self.processes.taint_unit(job);
-            }
         }
         let is_read_by_job = exposure == Exposure::Content && self.processes.tool().is_none();
         if let Some(derived) = self.derived.get_mut(path).filter(|_| is_read_by_job)

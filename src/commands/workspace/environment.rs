@@ -16,9 +16,10 @@ use crate::memo::state::BaseDirs;
 const CONFIG: &str = "--config=";
 /// So do the folders that the command has added to the `PATH`. The rest differs between shells.
 const ADDED_PATH: &str = "PATH within the command";
-/// The end of the name of a variable that the command has set, and of one in `--config`.
+/// The end of the name of a variable that the command has set, and of one in `--config` or
+/// `MAKEFLAGS`.
 const WITHIN: &str = " as the command sets it";
-const AS_SETTING: &str = " in --config";
+const AS_SETTING: &str = " as a setting";
 /// The other attributes of the process count as a variable too.
 const IDENTITY: &str = "the umask, the user, a limit or the sandbox";
 
@@ -31,8 +32,11 @@ impl Environment {
     pub(crate) fn new(env: &[(OsString, OsString)], args: &[String], dirs: &BaseDirs) -> Self {
         let path = env.iter().find(|(name, _)| name == "PATH");
         let added = path.and_then(|(_, path)| search_path::current().additions_in(path));
+        let flags = env.iter().find(|(name, _)| name == "MAKEFLAGS");
+        let for_make = flags.map(|(_, it)| settings_for_make(&it.to_string_lossy()));
         let env = env.iter().filter_map(|(name, it)| Some((name.to_str()?.to_owned(), it.clone())));
         let all = env.chain(added.map(|added| (ADDED_PATH.to_owned(), added)));
+        let all = all.chain(for_make.into_iter().flatten());
         let all = all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs)));
         Self(all.collect_map()).with_arguments(args, dirs)
     }
@@ -42,7 +46,7 @@ impl Environment {
         let fingerprint = |value: &str| variables::fingerprint(Some(&value.into()), dirs);
         // A later setting overrides an earlier one, so the place of a file counts.
         for (place, file) in config_values(args).enumerate().filter(|(_, it)| !it.contains('=')) {
-            self.0.insert(format!("{CONFIG}{file}"), fingerprint(&place.to_string()));
+            self.0.insert(format!("{CONFIG}{file} in place {}", place + 1), fingerprint(""));
         }
         for arg in args {
             let Some((name, value)) = assignment(arg) else { continue };
@@ -145,11 +149,29 @@ fn values_of<'a>(option: &'a str, args: &'a [String]) -> impl Iterator<Item = &'
 }
 
 /// The files and assignments that are given with `--config`, in their order.
-fn config_values(args: &[String]) -> impl Iterator<Item = &str> {
+pub(crate) fn config_values(args: &[String]) -> impl Iterator<Item = &str> {
     args.iter().enumerate().filter_map(|(index, arg)| match arg.as_str() {
         "--config" => args.get(index + 1).map(String::as_str),
         _ => arg.strip_prefix(CONFIG),
     })
+}
+
+/// What in `MAKEFLAGS` changes the results of a make within a job: the assignments, and the options
+/// `-e` and `-i`. The rest only schedules it.
+fn settings_for_make(flags: &str) -> Vec<(String, OsString)> {
+    let flags = flags.replace("\\ ", "\0");
+    let mut settings = Vec::new();
+    for word in flags.split_whitespace() {
+        if let Some((name, value)) = assignment(word) {
+            settings.push((format!("{name}{AS_SETTING}"), value.into()));
+        } else if word.trim_start_matches('-').bytes().all(|it| it.is_ascii_alphabetic())
+            && !word.starts_with("--")
+        {
+            let letters = word.chars().filter(|it| ['e', 'i'].contains(it));
+            settings.extend(letters.map(|it| (format!("MAKEFLAGS -{it}{AS_SETTING}"), "".into())));
+        }
+    }
+    settings
 }
 
 /// The name and value in an argument such as `CFLAGS+=-g` or cargo's `--config=env.MODE="a"`.
@@ -182,6 +204,17 @@ mod tests {
         assert_eq!(set.changes(&marked).count(), 0);
         assert_eq!(marked.changes(&unset).collect::<Vec<_>>(), [("MODE", true)]);
         assert_eq!(set.changes(&unset).collect::<Vec<_>>(), [("MODE", false)]);
+    }
+
+    #[test]
+    fn only_what_changes_results_is_taken_from_makeflags() {
+        let found = |flags| {
+            let settings = settings_for_make(flags).into_iter();
+            let line = |(name, it): (String, OsString)| format!("{name}={}", it.display());
+            settings.map(line).map(|it| it.replace(AS_SETTING, "")).collect::<Vec<_>>()
+        };
+        assert!(found("sw -j2 --jobserver-auth=3,4 --no-print-directory").is_empty());
+        assert_eq!(found("ik -- A=1\\ 2 B:=3"), ["MAKEFLAGS -i=", "A=1\x002", "B=3"]);
     }
 
     #[test]

@@ -64,6 +64,13 @@ assert_eq!(time, std::time::UNIX_EPOCH) }}\n""",
         self.assert_fails_as_bare("./job")
 
     @needs("cargo")
+    def test_an_alarm_that_survives_exec_ends_a_test_binary_that_has_passed(self):
+        code = "import os, signal, sys\nsignal.alarm(int(sys.argv[1]))\n"
+        self.checkout(SLOW_CRATE | {"limit.py": code + "os.execlp('cargo', 'cargo', 't')\n"})
+        self.passes(f"{sys.executable} -I -S limit.py 100")
+        self.assertNotEqual(self.observed(f"{sys.executable} -I -S limit.py 2").status, 0)
+
+    @needs("cargo")
     def test_a_shell_replaces_itself_by_a_second_attempt(self):
         self.checkout(crate({"src/lib.rs": f"#[test] fn probe() {{ {RUST_DELAY} }}\n"}))
         self.assertNotIn("may set time limits or retry", self.passes("cargo test").stderr)

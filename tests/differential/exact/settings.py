@@ -137,6 +137,56 @@ println!("cargo:rustc-env=SEEN={}", done.stdout.starts_with(&[0]) as u8) }
         line = "cargo test --config {}.toml --config={}.toml"
         self.check_clone(files, line.format(2, 1), line.format(1, 2))
 
+    @needs("cargo")
+    def test_a_relative_name_leads_to_another_file_of_settings(self):
+        files = crate(FILES) | {"ci.toml": 'env.MODE = "1"\n', "src/ci.toml": 'env.MODE = "2"\n'}
+        command = "cargo test --config ci.toml"
+        self.check_clone(files, command, f"env -C src {command}")
+
+    @needs("cargo")
+    def test_an_alias_in_a_variable_has_set_a_variable(self):
+        self.env["CARGO_ALIAS_CI"] = "test --config env.MODE='1'"
+        self.check_clone(crate(FILES), "cargo ci", "cargo test")
+
+    @needs("cargo", "cc", "x86-64")
+    def test_the_linker_has_found_a_library_through_a_variable(self):
+        flags = f'["-Clinker-features=-lld", "-L{self.base}/a"]'
+        files = crate({
+            ".cargo/config.toml": f"build.rustflags = {flags}\n",
+            "src/lib.rs": "",
+            "examples/e.rs": '#[link(name = "a")] extern "C" { fn a(); }\n'
+            "fn main() { unsafe { a() } }\n",
+        })
+        self.checkout(files)
+        write(self.base, {"a/a.c": "void b(); void a() { b(); }\n", "b/b.c": "void b() {}\n"})
+        self.prepare("cd ../b && cc -shared b.c -o libb.so")
+        self.prepare("cd ../a && cc -shared a.c -o liba.so -L../b -lb")
+        self.passes("cargo test -q", LD_LIBRARY_PATH=f"{self.base}/b")
+        self.passes("cargo test -q")
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("cargo test -q")
+
+    @needs("cargo")
+    def test_an_ordinary_part_does_not_read_every_variable(self):
+        self.checkout(crate({"src/lib.rs": "#[test] fn t() {}\n"}))
+        self.passes("cargo test --release")
+        self.assertRegex(self.passes("cargo test --release", MODE="2").stderr, r"(?m), cached$")
+
+    @needs("cargo", "cc")
+    def test_an_installed_linker_of_a_replayed_part_reads_a_variable(self):
+        write(self.base, {"bin/own-cc": sh('exec cc "$@" $EXTRA')})
+        self.env["PATH"] = f"{self.base}/bin:{self.env['PATH']}"
+        setting = "[target.'cfg(all())']\nlinker = 'own-cc'\n"
+        files = crate({"src/lib.rs": "#[test] fn t() {}\n", ".cargo/config.toml": setting})
+        self.checkout(files)
+        for _ in range(2):
+            self.prepare("rm -rf target")
+            done = self.passes("cargo test --release --no-run")
+        self.assertEqual(done.cached_parts, 1, done)
+        self.passes("cargo test --release", EXTRA="-lmissing")
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("cargo test --release", EXTRA="-lmissing")
+
     @needs("cargo", "cc")
     def test_a_linker_outside_the_project_reads_a_variable(self):
         write(self.base, {"own-cc": sh('[ "$MODE" = 1 ] && exec cc "$@"')})

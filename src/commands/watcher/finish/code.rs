@@ -13,6 +13,7 @@ use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::texts::{is_in_venv, read_searched_text};
 use crate::commands::key::variables;
 use crate::commands::watcher::processes::Use;
+use crate::commands::watcher::toolchain::Toolchain;
 use crate::commands::watcher::{Exposure, Watcher};
 
 /// Where systems keep libraries and the programs that compilers start.
@@ -175,11 +176,17 @@ impl Watcher<'_> {
         let is_own = |path: &Path| {
             let is_outside = !path.starts_with(&self.question.dirs.workspace);
             let is_software = is_outside && install_dirs.iter().any(|dir| path.starts_with(dir));
-            !is_software && !self.rules.is_installed(path) && path.is_file()
+            // The target of a link such as `/etc/alternatives/cc` is judged on its own.
+            let is_file = || path.symlink_metadata().is_ok_and(|it| it.is_file());
+            !is_software && !self.rules.is_installed(path) && is_file()
         };
         let is_compiler = part.rule.kind == PartKind::Compiler;
         // A nested run searches the scripts that it executes, but a compiler's part does not.
         if is_compiler && self.executed.iter().any(|path| is_own(path)) {
+            return true;
+        }
+        // The key of rustc's part has all variables, but its whole must learn that they count.
+        if is_compiler && part.rule.loads_macros && self.toolchain == Toolchain::Unknown {
             return true;
         }
         // A linker reads libraries without running them.

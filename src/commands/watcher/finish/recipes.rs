@@ -10,7 +10,7 @@ use super::own_work::OwnWork;
 use super::searches::Implied;
 use crate::commands::config::profile::Contents;
 use crate::commands::key::input::{Input, Inputs, Kind};
-use crate::commands::watcher::processes::{UnitId, Use};
+use crate::commands::watcher::processes::{Tool, UnitId, Use};
 use crate::commands::watcher::{Exposure, Watcher, exists, is_real_dir};
 use crate::commands::workspace::environment::Environment;
 use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder};
@@ -100,12 +100,25 @@ impl Watcher<'_> {
         }
         if self.processes.units[unit].tool.is_some() {
             Some(Inputs::new())
-        } else if self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty())
-        {
-            own_work.sources_of(unit)
+        } else if self.processes.tools(unit).next().is_some_and(Tool::has_cache) {
+            own_work.sources_of(unit).filter(|_| !self.has_kept_target(unit))
         } else {
             own_work.places_of(unit)
         }
+    }
+
+    /// Whether a tool such as make within a job may have kept a file of the project. That decision
+    /// went by times, which no recipe has.
+    fn has_kept_target(&self, unit: UnitId) -> bool {
+        let (units, job) = (&self.processes.units, self.subtree(unit));
+        let may_be_kept = |used: &Use| {
+            let Use::Path(path) = used else { return false };
+            self.timed.contains(&**path)
+                && self.is_own_file(path)
+                && self.derived.get(&**path).is_some_and(|it| self.is_used(path, it))
+                && self.files_by_git().is_none_or(|it| it.get(&**path) != Some(&true))
+        };
+        job.iter().any(|it| units[*it].tool.is_some()) && units[unit].uses.iter().any(may_be_kept)
     }
 
     /// Whether a job has used a file that the rest of the command then changed or removed, as a
