@@ -115,6 +115,10 @@ impl<'a> Watcher<'a> {
         let knows_sources = !matches!(kind, PartKind::Test | PartKind::Script);
         for input in inputs {
             if let Some(paths) = input.as_order(&self.question.dirs) {
+                // Its make has gone by times, which the recipe of a job cannot hold.
+                if kind == PartKind::Script && self.can_be_target(&paths[1]) {
+                    self.processes.taint();
+                }
                 if paths.iter().all(|path| self.has_kept_time(path)) {
                     self.add_other_input(input.clone());
                 }

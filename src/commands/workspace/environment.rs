@@ -16,7 +16,7 @@ use crate::memo::state::BaseDirs;
 const CONFIG: &str = "--config=";
 /// So do the folders that the command has added to the `PATH`. The rest differs between shells.
 const ADDED_PATH: &str = "PATH within the command";
-/// The end of the name of a variable that the command has set, and of one in `--config` or
+/// The end of the name of a variable that the command has set, and of one in an argument or in
 /// `MAKEFLAGS`.
 const WITHIN: &str = " as the command sets it";
 const AS_SETTING: &str = " as a setting";
@@ -52,8 +52,8 @@ impl Environment {
             let Some((name, value)) = assignment(arg) else { continue };
             // make prefers its argument to a variable, and cargo usually does the opposite.
             let is_cargos = arg.trim_start_matches(CONFIG).starts_with("env.");
-            let key = if is_cargos { format!("{name}{AS_SETTING}") } else { name.to_owned() };
-            self.0.insert(key, fingerprint(value));
+            self.0.extend((!is_cargos).then(|| (name.to_owned(), fingerprint(value))));
+            self.0.insert(format!("{name}{AS_SETTING}"), fingerprint(value));
         }
         self
     }
@@ -156,19 +156,22 @@ pub(crate) fn config_values(args: &[String]) -> impl Iterator<Item = &str> {
     })
 }
 
-/// What in `MAKEFLAGS` changes the results of a make within a job: the assignments, and the options
-/// `-e` and `-i`. The rest only schedules it.
+/// What in `MAKEFLAGS` may change the results of a make within a job: the assignments, and all
+/// options but those that schedule it or choose its messages.
 fn settings_for_make(flags: &str) -> Vec<(String, OsString)> {
+    const HARMLESS_LETTERS: &str = "kSsw";
+    const HARMLESS: [&str; 6] = ["-j", "-l", "-O", "--jobserver", "--no-print-dir", "--no-silent"];
+    let option = |text: &str| (format!("MAKEFLAGS {text}{AS_SETTING}"), OsString::new());
     let flags = flags.replace("\\ ", "\0");
     let mut settings = Vec::new();
-    for word in flags.split_whitespace() {
+    for word in flags.split_whitespace().filter(|word| *word != "--") {
         if let Some((name, value)) = assignment(word) {
             settings.push((format!("{name}{AS_SETTING}"), value.into()));
-        } else if word.trim_start_matches('-').bytes().all(|it| it.is_ascii_alphabetic())
-            && !word.starts_with("--")
-        {
-            let letters = word.chars().filter(|it| ['e', 'i'].contains(it));
-            settings.extend(letters.map(|it| (format!("MAKEFLAGS -{it}{AS_SETTING}"), "".into())));
+        } else if !word.starts_with('-') {
+            let letters = word.chars().filter(|it| !HARMLESS_LETTERS.contains(*it));
+            settings.extend(letters.map(|it| option(&format!("-{it}"))));
+        } else if !HARMLESS.iter().any(|start| word.starts_with(start)) {
+            settings.push(option(word));
         }
     }
     settings
@@ -214,6 +217,7 @@ mod tests {
             settings.map(line).map(|it| it.replace(AS_SETTING, "")).collect::<Vec<_>>()
         };
         assert!(found("sw -j2 --jobserver-auth=3,4 --no-print-directory").is_empty());
+        assert_eq!(found("rs -Iinc -Oline"), ["MAKEFLAGS -r=", "MAKEFLAGS -Iinc="]);
         assert_eq!(found("ik -- A=1\\ 2 B:=3"), ["MAKEFLAGS -i=", "A=1\x002", "B=3"]);
     }
 

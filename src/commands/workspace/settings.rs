@@ -26,6 +26,8 @@ pub(crate) struct Settings<'a> {
     question: &'a Question,
     /// The files that are build scripts whatever their names.
     included: HashSet<&'a Path>,
+    /// Whether a file lies beside the workspace, and is not installed there.
+    is_neighbor: &'a dyn Fn(&Path) -> bool,
     /// The words of each build script that was read.
     words: HashMap<PathBuf, BTreeSet<String>>,
     /// The variables that have changed since code of the project ran in a job, each with a file
@@ -34,8 +36,12 @@ pub(crate) struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
-    pub(crate) fn new(question: &'a Question, included: HashSet<&'a Path>) -> Self {
-        Self { question, included, words: HashMap::new(), suspects: BTreeMap::new() }
+    pub(crate) fn new(
+        question: &'a Question,
+        included: HashSet<&'a Path>,
+        is_neighbor: &'a dyn Fn(&Path) -> bool,
+    ) -> Self {
+        Self { question, included, is_neighbor, words: HashMap::new(), suspects: BTreeMap::new() }
     }
 
     /// A changed variable that the profile of the recipe's tool or of a compiler lists, or that one
@@ -70,7 +76,11 @@ impl<'a> Settings<'a> {
                 scripts.push(path);
             }
         }
-        scripts.retain(|script| script.starts_with(&dirs.workspace));
+        scripts.retain(|it| {
+            it.starts_with(&dirs.workspace)
+                || self.included.contains(&**it)
+                || (self.is_neighbor)(it)
+        });
         for script in &scripts {
             self.words
                 .entry(script.clone())

@@ -1,6 +1,6 @@
 """A build script of cargo runs another build tool, which decides by itself what to read."""
 
-from .support import Case, crate, needs, sh
+from .support import EVALMESH, SHELL_DELAY, Case, crate, needs, sh
 from .warm import TEST, build_script
 
 LIBRARY = '#[test] fn probe() { assert_eq!(env!("BUILT"), "good") }\n'
@@ -56,16 +56,47 @@ class InnerTools(Case):
         files["deps/build"] = sh("make -s && cat out")
         self.check_edit(crate_that_runs("./deps/build", files), {"inner/in": "bad"})
 
-    @needs("cargo", "make")
-    def test_make_has_kept_a_file_that_was_built_by_hand(self):
-        files = {"Makefile": "V = bad\nout: inner/in\n\techo $(V) > out\n", "inner/in": ""}
-        self.checkout(crate_that_runs("make -s && cat out", files))
-        self.prepare("make V=good")
+    def check_touch(self, target, recipe, result, build="make V=good", is_replayed=False):
+        """`build` makes `target` in another way than the script would."""
+        files = {"Makefile": f"V = bad\n{target}: inner/in\n\t{recipe}\n", "inner/in": ""}
+        self.checkout(crate_that_runs(f"{SHELL_DELAY}; make -s && cat {result}", files))
+        self.prepare(build, RUN=f"{EVALMESH} run")
         self.passes(TEST)
+        if is_replayed:
+            self.prepare("cargo clean")
+            self.write({"src/lib.rs": f"{LIBRARY}\n\n"})
+            self.assertGreaterEqual(self.passes(TEST).cached_parts, 2)
         self.write({"src/lib.rs": f"{LIBRARY}\n"})
         self.passes(TEST)
         self.prepare("sleep 0.02; touch inner/in")
         self.assert_fails_as_bare(TEST)
+
+    @needs("cargo", "make")
+    def test_make_has_kept_a_file_that_was_built_by_hand(self):
+        self.check_touch("out", "echo $(V) > $@", "out")
+
+    @needs("cargo", "make")
+    def test_make_has_kept_a_file_beside_the_project(self):
+        self.check_touch("../out", "echo $(V) > $@", "../out")
+
+    @needs("cargo", "make")
+    def test_make_has_kept_a_directory(self):
+        self.check_touch("out", "rm -rf $@; mkdir $@; echo $(V) > $@/value", "out/value")
+
+    @needs("cargo", "make")
+    def test_the_make_of_a_replayed_script_has_kept_a_file(self):
+        recipe = "cat $< > $@; echo $(V) >> $@\nother: V = good\nother: out"
+        self.check_touch("out", recipe, "out", "$RUN make other", is_replayed=True)
+
+    @needs("cargo", "make")
+    def test_make_has_got_an_option_from_an_outer_one(self):
+        files = {"Makefile": f"a:\n\t{TEST}\n", "inner/Makefile": "a:\n\techo $(if $(CC),good)\n"}
+        files = crate_that_runs("make -s --no-print-directory -C inner", files)
+        self.checkout(files)
+        self.passes("make")
+        self.passes("make -R")
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("make -R")
 
     @needs("cargo", "make")
     def test_make_has_got_an_assignment_from_an_outer_one(self):
@@ -133,7 +164,11 @@ class InnerTools(Case):
     @needs("cargo", "make")
     def test_a_tool_that_has_built_everything_is_no_obstacle(self):
         files = {"Makefile": "$(OUT_DIR)/out: inner/in\n\tcp $< $@\n", "inner/in": "good"}
-        self.checkout(crate_that_runs("make -s && cat $OUT_DIR/out", files))
-        self.passes(TEST)
-        self.write({"src/lib.rs": f"{LIBRARY}\n"})
-        self.assertRegex(self.passes(TEST).stderr, r"(?m)evalmesh: ran, .*, cached$")
+        self.checkout(crate_that_runs(f"{SHELL_DELAY}; make -s && cat $OUT_DIR/out", files))
+        # The second time, the script is a cached part.
+        for edit in ["// a", "// b"]:
+            self.prepare("cargo clean")
+            self.passes(TEST)
+            self.write({"src/lib.rs": f"{LIBRARY}{edit}\n"})
+            self.assertRegex(self.passes(TEST).stderr, r"(?m)evalmesh: ran, .*, cached$")
+            self.write({"src/lib.rs": f"{LIBRARY}{edit} again\n"})

@@ -154,3 +154,21 @@ class Scripts(Case):
                 build(f"make {name} X=bad")
                 done = self.shell('"$EVALMESH" ran make test', RUN=f"{EVALMESH} run")
                 self.assertNotEqual(done.status, 0, done)
+
+    def check_lax_build(self, head, earlier, **variables):
+        """The program passes only as `earlier` builds it, which a later `make check` keeps."""
+        source = "int main(void) {\n#ifdef OK\nreturn 0;\n#endif\nreturn 1; }\n"
+        self.checkout({"Makefile": f"{head}\ncheck: m\n\t./m\n", "m.c": source})
+        self.passes(earlier)
+        self.env |= variables
+        self.passes("make check")
+        self.assertFalse(self.is_green("make check"))
+
+    @needs("make", "cc")
+    def test_a_makefile_beside_the_project_names_a_variable(self):
+        write(self.base, {"common.mk": "ifdef LAX\nCPPFLAGS += -DOK\nendif\n"})
+        self.check_lax_build("include ../common.mk", "make check LAX=1")
+
+    @needs("make", "cc")
+    def test_an_argument_overrides_the_makefile_and_a_variable_does_not(self):
+        self.check_lax_build("CFLAGS = -O1", "make check CFLAGS=-DOK", CFLAGS="-DOK")

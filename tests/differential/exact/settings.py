@@ -215,3 +215,18 @@ println!("cargo:rustc-env=SEEN={}", done.stdout.starts_with(&[0]) as u8) }
         self.passes("cargo check")
         self.checkout(files | {"src/lib.rs": "\n", "vendor/b/NOTES": "edited"}, "second")
         self.assert_fails_as_bare("cargo check")
+
+    @needs("cargo")
+    def test_a_script_beside_the_project_reads_an_ambient_variable(self):
+        script = SCRIPT.replace("std::env::var(name)", 'std::env::var("BUILD_ID")')
+        library = 'pub const SEEN: &str = env!("SEEN");\n'
+        write(self.base, {f"b/{name}": text for name, text in {
+            "Cargo.toml": '[package]\nname = "b"\n', "build.rs": script, "src/lib.rs": library,
+        }.items()})
+        test = '#[test] fn t() { assert_eq!(b::SEEN, "1") }\n'
+        files = crate({"src/lib.rs": test}, '[dependencies]\nb = { path = "../b" }\n')
+        self.checkout(files)
+        self.passes("cargo test -q", BUILD_ID="1")
+        self.passes("cargo test -q", BUILD_ID="2")
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("cargo test -q", BUILD_ID="2")

@@ -50,15 +50,20 @@ impl Watcher<'_> {
 
     /// See [`super::Observed::neighbors`].
     pub(super) fn neighbors(&self, outside: &[PathBuf]) -> Vec<PathBuf> {
+        let is_neighbor = self.neighbor_test();
+        outside.iter().filter(|path| is_neighbor(path)).cloned().collect()
+    }
+
+    /// Tells whether a path outside the workspace is one of the [`Self::neighbors`].
+    pub(super) fn neighbor_test(&self) -> impl Fn(&Path) -> bool {
         let dirs = &self.question.dirs;
         let install_dirs = LazyCell::new(|| self.question.install_dirs());
-        let is_neighbor = |path: &&PathBuf| {
+        move |path| {
             Input::at(Kind::State, path, dirs).relative_alias(dirs).is_some()
                 && !self.rules.is_installed(path)
                 && !self.rules.is_download(path)
                 && !install_dirs.iter().any(|dir| path.starts_with(dir))
-        };
-        outside.iter().filter(is_neighbor).cloned().collect()
+        }
     }
 
     /// The files that make or ninja have read themselves, except the system's. An included script

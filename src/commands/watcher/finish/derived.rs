@@ -43,7 +43,8 @@ impl Watcher<'_> {
             environments_now.extend(self.environment_of(unit, &mut by_tool).map(|it| (unit, it)));
         }
         let own_work = LazyCell::new(|| OwnWork::of(self));
-        let mut settings = Settings::new(self.question, self.read_by_tools().into_keys().collect());
+        let (included, is_neighbor) = (self.read_by_tools().into_keys(), self.neighbor_test());
+        let mut settings = Settings::new(self.question, included.collect(), &is_neighbor);
         let (mut checked_recipes, mut checked_sources) = (HashSet::new(), HashSet::new());
         let used: Vec<_> =
             self.derived.iter().filter(|(path, it)| self.is_used(path, it)).collect();
@@ -91,7 +92,7 @@ impl Watcher<'_> {
                 return outdated(format!("the variable {name}"));
             }
         }
-        let own = read.iter().filter(|path| self.is_own_file(path));
+        let own = read.iter().filter(|path| self.is_own_file(path) || is_neighbor(path));
         if let Some((name, file)) = settings.read_by_own_code(own, read.iter()) {
             let source = format!("the variable {name}");
             return Some(Doubt::Outdated { file: self.display(file), source });

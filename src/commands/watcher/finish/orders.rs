@@ -14,6 +14,7 @@ use crate::commands::key::input::{Input, Inputs};
 use crate::commands::watcher::Watcher;
 use crate::commands::watcher::processes::{Tool, Use};
 use crate::commands::workspace::origins::Origin;
+use crate::commands::workspace::rules::PathKind;
 use crate::compact::{CollectMap, SortCompact};
 
 /// What lies here belongs to the system, and is no target of a project's build.
@@ -38,6 +39,30 @@ impl Watcher<'_> {
         orders.extend(of_generator.map(|order| (order, input::of_order(false))));
         orders.extend(self.still_outdated(&timed));
         orders
+    }
+
+    /// The paths that make or ninja may have left alone as up to date.
+    pub(super) fn kept_targets(&self) -> HashSet<&Path> {
+        let timed: Vec<_> = self.timed_paths().chain(self.consumed_files()).collect();
+        let possible = self.possible_targets(&timed).into_iter().map(|(_, path)| path);
+        // Without git, nothing tells the project's sources from its targets.
+        let is_unknown = |path: &Path| self.is_own_file(path) && self.files_by_git().is_none();
+        let files = timed.iter().map(|(_, path)| *path);
+        let files = files.filter(|path| self.is_built(path) || is_unknown(path));
+        possible.chain(files).filter(|path| self.can_be_target(path)).collect()
+    }
+
+    /// Nothing is built among downloaded packages, and the files in caches have their own rules.
+    /// The loader examines the `lib` directories that cargo puts into `LD_LIBRARY_PATH`.
+    pub(in crate::commands::watcher) fn can_be_target(&self, path: &Path) -> bool {
+        let is_of_loader = || {
+            path.ends_with("lib")
+                && !path.starts_with(&self.question.dirs.workspace)
+                && path.is_dir()
+        };
+        !self.rules.is_download(path)
+            && !matches!(self.rules.kind(path), PathKind::Cache(_))
+            && !is_of_loader()
     }
 
     /// The conditions under which a job would run again that has left its target alone.

@@ -1,7 +1,7 @@
 //! Says what the files that a command generated were made from.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -24,6 +24,7 @@ impl Watcher<'_> {
         let (mut generated, mut builder) = (Generated::default(), RecipesBuilder::default());
         let (mut recipes, mut environments) = (HashMap::new(), HashMap::new());
         let own_work = LazyCell::new(|| OwnWork::of(self));
+        let kept = LazyCell::new(|| self.kept_targets());
         let mut own_sources = HashMap::new();
         let generators = self.generator_jobs();
         let implied = LazyCell::new(|| self.implied_inputs());
@@ -42,7 +43,7 @@ impl Watcher<'_> {
             }
             let has_lost_source = |unit: &UnitId| {
                 let known = own_sources.entry(*unit);
-                known.or_insert_with(|| self.own_sources(*unit, &own_work)).is_none()
+                known.or_insert_with(|| self.own_sources(*unit, &own_work, &kept)).is_none()
             };
             if writers.iter().any(has_lost_source) {
                 // A generator uses the tool's log. Its files count as when it runs on its own.
@@ -94,31 +95,31 @@ impl Watcher<'_> {
     }
 
     /// The further sources of a unit among the command's own changes. `None` if one is lost.
-    fn own_sources(&self, unit: UnitId, own_work: &OwnWork<'_>) -> Option<Inputs> {
+    fn own_sources(
+        &self,
+        unit: UnitId,
+        own_work: &OwnWork<'_>,
+        kept: &HashSet<&Path>,
+    ) -> Option<Inputs> {
         if self.has_lost_source(unit) {
             return None;
         }
         if self.processes.units[unit].tool.is_some() {
             Some(Inputs::new())
         } else if self.processes.tools(unit).next().is_some_and(Tool::has_cache) {
-            own_work.sources_of(unit).filter(|_| !self.has_kept_target(unit))
+            own_work.sources_of(unit).filter(|_| !self.has_kept_target(unit, kept))
         } else {
             own_work.places_of(unit)
         }
     }
 
-    /// Whether a tool such as make within a job may have kept a file of the project. That decision
+    /// Whether a tool such as make within a job may have kept one of these `targets`. That decision
     /// went by times, which no recipe has.
-    fn has_kept_target(&self, unit: UnitId) -> bool {
-        let (units, job) = (&self.processes.units, self.subtree(unit));
-        let may_be_kept = |used: &Use| {
-            let Use::Path(path) = used else { return false };
-            self.timed.contains(&**path)
-                && self.is_own_file(path)
-                && self.derived.get(&**path).is_some_and(|it| self.is_used(path, it))
-                && self.files_by_git().is_none_or(|it| it.get(&**path) != Some(&true))
-        };
-        job.iter().any(|it| units[*it].tool.is_some()) && units[unit].uses.iter().any(may_be_kept)
+    fn has_kept_target(&self, unit: UnitId, targets: &HashSet<&Path>) -> bool {
+        let units = &self.processes.units;
+        let is_target = |used: &Use| matches!(used, Use::Path(path) if targets.contains(&**path));
+        units[unit].uses.iter().any(is_target)
+            && self.subtree(unit).iter().any(|it| units[*it].tool.is_some())
     }
 
     /// Whether a job has used a file that the rest of the command then changed or removed, as a
