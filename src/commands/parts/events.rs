@@ -31,7 +31,8 @@ impl EventSink for Parts<'_, '_> {
             // Any process without a parent but the first is an orphan.
             (None, None) => self.processes.is_empty().then_some(0),
         };
-        known.has_program = process.program.is_some();
+        known.has_program =
+            process.program.as_ref().is_some_and(|it| !it.path.ends_with("bin/env"));
         self.whole.on_process(process.clone());
         self.current = self.processes.len();
         if let Some(program) = &process.program

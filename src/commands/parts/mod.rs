@@ -142,7 +142,7 @@ struct Known<'a> {
     has_other_terms: bool,
     /// How many forks lie between it and the command of the innermost run, if that is known.
     forks: Option<i32>,
-    /// Whether it has started a program since it was forked.
+    /// Whether it has started a program other than `env` since it was forked.
     has_program: bool,
     /// The hashes of its command line, and of those of the processes above it.
     line: Option<Digest>,

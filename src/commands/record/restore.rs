@@ -103,12 +103,11 @@ impl<'a> Plan<'a> {
             if is_rewritten && observe::is_running(&path) {
                 return Err(Unreplayable::Open(name_of(change)));
             }
+            if may_have_kept_mode(change) && !is(change.before) {
+                return Err(Unreplayable::Changed(name_of(change)));
+            }
             let is_overwritten = match &change.entry {
-                Entry::File(file) if is_compiled => {
-                    // A compiler keeps the mode of a file that it finds.
-                    let may_be_new = is_absent(change.before) || identity::is_new_mode(file.mode);
-                    is_absent(current) && may_be_new || has_mode(&path, file)
-                }
+                Entry::File(file) if is_compiled => is_absent(current) || has_mode(&path, file),
                 _ => false,
             };
             if is_overwritten || !is(change.after) {
@@ -332,6 +331,13 @@ fn is_generated(path: &Path, entry: &Entry, origins: &Origins) -> bool {
     // A build tool may leave alone what another command has put in place of its output.
     let is_foreign = origin == Origin::Written && file.origin != Some(Origin::Written);
     has_mode(path, file) && !is_foreign
+}
+
+/// Whether a file may owe its mode to the one that the command found. Whether that happens again
+/// can depend on the content: an assembler writes into an empty file, and replaces any other.
+fn may_have_kept_mode(change: &Change) -> bool {
+    !is_absent(change.before)
+        && matches!(&change.entry, Entry::File(file) if !identity::is_new_mode(file.mode))
 }
 
 /// Whether `path` is a file with the recorded mode, which overwriting it would keep.

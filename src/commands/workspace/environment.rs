@@ -20,6 +20,8 @@ const ADDED_PATH: &str = "PATH within the command";
 /// `MAKEFLAGS`.
 const WITHIN: &str = " as the command sets it";
 const AS_SETTING: &str = " as a setting";
+/// What decides whether a make prints its commands and directories, which a job may read.
+pub(super) const MESSAGES_OF_MAKE: [&str; 2] = ["MAKELEVEL", "MAKEFLAGS -s or -w"];
 /// The other attributes of the process count as a variable too.
 const IDENTITY: &str = "the umask, the user, a limit or the sandbox";
 
@@ -48,12 +50,16 @@ impl Environment {
         for (place, file) in config_values(args).enumerate().filter(|(_, it)| !it.contains('=')) {
             self.0.insert(format!("{CONFIG}{file} in place {}", place + 1), fingerprint(""));
         }
+        let mut spellings = BTreeMap::<_, String>::new();
         for arg in args {
             let Some((name, value)) = assignment(arg) else { continue };
+            // With `+=`, the operators and the earlier assignments count too.
+            let spelling = spellings.entry(name).or_default();
+            spelling.extend([arg.trim_start_matches(CONFIG), "\0"]);
             // make prefers its argument to a variable, and cargo usually does the opposite.
             let is_cargos = arg.trim_start_matches(CONFIG).starts_with("env.");
             self.0.extend((!is_cargos).then(|| (name.to_owned(), fingerprint(value))));
-            self.0.insert(format!("{name}{AS_SETTING}"), fingerprint(value));
+            self.0.insert(format!("{name}{AS_SETTING}"), fingerprint(spelling));
         }
         self
     }
@@ -157,7 +163,7 @@ pub(crate) fn config_values(args: &[String]) -> impl Iterator<Item = &str> {
 }
 
 /// What in `MAKEFLAGS` may change the results of a make within a job: the assignments, and all
-/// options but those that schedule it or choose its messages.
+/// options but those that schedule it. Those for its messages are kept apart.
 fn settings_for_make(flags: &str) -> Vec<(String, OsString)> {
     const HARMLESS_LETTERS: &str = "kSsw";
     const HARMLESS: [&str; 6] = ["-j", "-l", "-O", "--jobserver", "--no-print-dir", "--no-silent"];
@@ -174,6 +180,10 @@ fn settings_for_make(flags: &str) -> Vec<(String, OsString)> {
             settings.push(option(word));
         }
     }
+    let letters = flags.split(' ').next().filter(|it| !it.contains(['-', '='])).unwrap_or_default();
+    let mut messages: String = letters.matches(['s', 'w']).collect();
+    messages.extend(flags.split(' ').filter(|word| word.starts_with("--no-")));
+    settings.extend((!messages.is_empty()).then(|| (MESSAGES_OF_MAKE[1].into(), messages.into())));
     settings
 }
 
@@ -216,8 +226,9 @@ mod tests {
             let line = |(name, it): (String, OsString)| format!("{name}={}", it.display());
             settings.map(line).map(|it| it.replace(AS_SETTING, "")).collect::<Vec<_>>()
         };
-        assert!(found("sw -j2 --jobserver-auth=3,4 --no-print-directory").is_empty());
-        assert_eq!(found("rs -Iinc -Oline"), ["MAKEFLAGS -r=", "MAKEFLAGS -Iinc="]);
+        assert!(found("k -j2 --jobserver-auth=3,4").is_empty());
+        assert_eq!(found("ks --no-print-directory"), ["MAKEFLAGS -s or -w=s--no-print-directory"]);
+        assert_eq!(found("r -Iinc -Oline"), ["MAKEFLAGS -r=", "MAKEFLAGS -Iinc="]);
         assert_eq!(found("ik -- A=1\\ 2 B:=3"), ["MAKEFLAGS -i=", "A=1\x002", "B=3"]);
     }
 

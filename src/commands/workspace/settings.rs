@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use memchr::memmem;
 
-use super::environment::Environment;
+use super::environment::{Environment, MESSAGES_OF_MAKE};
 use super::origins::Recipes;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::key::input::Kind;
@@ -65,10 +65,11 @@ impl<'a> Settings<'a> {
         let (dirs, profiles) = (&self.question.dirs, self.question.project.profiles());
         let tools = profiles.iter().filter(|profile| profile.name() == made_by.tool);
         let builds: Vec<_> = tools.filter_map(|profile| profile.build.as_ref()).collect();
-        let mut scripts = Vec::new();
+        let (mut scripts, mut starts_make) = (Vec::new(), false);
         for (_, (source, _)) in recipes.sources_of(recipe) {
             let name = source.name.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
             let path = dirs.path(&source.name);
+            starts_make |= source.kind == Kind::State && matches!(name, b"make" | b"gmake");
             if source.kind == Kind::State
                 && (builds.iter().any(|it| any_matches(&it.scripts, name))
                     || self.included.contains(&*path))
@@ -82,11 +83,12 @@ impl<'a> Settings<'a> {
                 || (self.is_neighbor)(it)
         });
         for script in &scripts {
-            self.words
-                .entry(script.clone())
-                .or_insert_with(|| variables::words(&text_of(script)).map(str::to_owned).collect());
+            self.words.entry(script.clone()).or_insert_with(|| names_in(script));
         }
         let is_harmless = |name: &str, is_own: bool| {
+            if MESSAGES_OF_MAKE.contains(&name) {
+                return !starts_make;
+            }
             SCHEDULING.contains(&name)
                 || profiles.is_ambient(name)
                 // The project has said that it does not need this one; see `read_by_own_code`.
@@ -149,6 +151,15 @@ impl<'a> Settings<'a> {
         }
         self.suspects.keys().copied().find(|name| memmem::find(&code, name.as_bytes()).is_some())
     }
+}
+
+/// What may be names of variables in a build script. Makefiles also have some of one letter.
+fn names_in(script: &Path) -> BTreeSet<String> {
+    let text = text_of(script);
+    let pieces = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    let letters = pieces.filter(|it| matches!(it, [letter] if letter.is_ascii_alphabetic()));
+    let letters = letters.filter_map(|it| str::from_utf8(it).ok());
+    variables::words(&text).chain(letters).map(str::to_owned).collect()
 }
 
 fn is_small_file(path: &Path) -> bool {

@@ -80,6 +80,22 @@ class InnerTools(Case):
         self.check_touch("../out", "echo $(V) > $@", "../out")
 
     @needs("cargo", "make")
+    def test_make_has_kept_a_file_in_the_cache_of_the_user(self):
+        (self.base / "home/.cache").mkdir(parents=True)
+        self.env["HOME"] = f"{self.base}/home"
+        self.check_touch("$(HOME)/.cache/out", "echo $(V) > $@", "~/.cache/out")
+
+    @needs("cargo", "make")
+    def test_make_prints_its_directory_under_an_outer_one(self):
+        files = {"Makefile": f"a:\n\t{TEST}\n", "inner/Makefile": "a:\n\t@echo good\n"}
+        files = crate_that_runs("cd inner && make", files)
+        self.checkout(files)
+        self.passes(TEST)
+        self.passes("make")
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("make")
+
+    @needs("cargo", "make")
     def test_make_has_kept_a_directory(self):
         self.check_touch("out", "rm -rf $@; mkdir $@; echo $(V) > $@/value", "out/value")
 

@@ -155,14 +155,14 @@ class Scripts(Case):
                 done = self.shell('"$EVALMESH" ran make test', RUN=f"{EVALMESH} run")
                 self.assertNotEqual(done.status, 0, done)
 
-    def check_lax_build(self, head, earlier, **variables):
-        """The program passes only as `earlier` builds it, which a later `make check` keeps."""
+    def check_lax_build(self, head, earlier, later="make check", **variables):
+        """The program passes only as `earlier` builds it, and `later` keeps that."""
         source = "int main(void) {\n#ifdef OK\nreturn 0;\n#endif\nreturn 1; }\n"
         self.checkout({"Makefile": f"{head}\ncheck: m\n\t./m\n", "m.c": source})
         self.passes(earlier)
         self.env |= variables
-        self.passes("make check")
-        self.assertFalse(self.is_green("make check"))
+        self.passes(later)
+        self.assertFalse(self.is_green(later))
 
     @needs("make", "cc")
     def test_a_makefile_beside_the_project_names_a_variable(self):
@@ -172,3 +172,21 @@ class Scripts(Case):
     @needs("make", "cc")
     def test_an_argument_overrides_the_makefile_and_a_variable_does_not(self):
         self.check_lax_build("CFLAGS = -O1", "make check CFLAGS=-DOK", CFLAGS="-DOK")
+
+    @needs("make", "cc")
+    def test_a_variable_has_one_letter(self):
+        self.check_lax_build("ifdef D\nCPPFLAGS += -DOK\nendif", "make check D=1")
+
+    @needs("make", "cc")
+    def test_an_earlier_argument_has_added_to_a_variable(self):
+        later = "make check CFLAGS+=-O1"
+        self.check_lax_build("", "make check CFLAGS+=-DOK CFLAGS+=-O1", later)
+
+    @needs("make", "cc")
+    def test_the_assembler_has_written_into_an_empty_file(self):
+        self.checkout({"a.c": "int a;\n", "Makefile": "all:\n\tcc -c a.c -o a.o\n"})
+        self.prepare("install -m 600 /dev/null a.o")
+        self.passes("make")
+        self.passes("make")
+        mode = self.prepare("stat -c %a a.o")
+        self.assertEqual(mode, self.prepare("make -s; stat -c %a a.o"))

@@ -38,14 +38,16 @@ impl Watcher<'_> {
 
     /// Leaves out what tools keep for themselves. A build directory in `~/.cache` is searched.
     pub(super) fn searched_outside(&self, mut read: Vec<PathBuf>) -> Vec<PathBuf> {
-        let shared = self.question.dirs.path(b"~/.cache");
-        let is_of_tool = |it: &Path| {
-            !it.starts_with(&shared)
-                || self.rules.is_installed(it)
-                || self.rules.is_per_checkout(it)
-        };
-        read.retain(|path| !(self.rules.is_download(path) && is_of_tool(path)));
+        read.retain(|path| !self.is_download_of_tool(path));
         read
+    }
+
+    /// Whether a tool keeps this path for itself. Anybody may use the rest of `~/.cache`.
+    pub(super) fn is_download_of_tool(&self, path: &Path) -> bool {
+        self.rules.is_download(path)
+            && (!path.starts_with(self.question.dirs.path(b"~/.cache"))
+                || self.rules.is_installed(path)
+                || self.rules.is_per_checkout(path))
     }
 
     /// See [`super::Observed::neighbors`].

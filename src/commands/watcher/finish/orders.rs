@@ -60,7 +60,7 @@ impl Watcher<'_> {
                 && !path.starts_with(&self.question.dirs.workspace)
                 && path.is_dir()
         };
-        !self.rules.is_download(path)
+        !self.is_download_of_tool(path)
             && !matches!(self.rules.kind(path), PathKind::Cache(_))
             && !is_of_loader()
     }
