@@ -104,25 +104,23 @@ class InnerTools(Case):
         recipe = "cat $< > $@; echo $(V) >> $@\nother: V = good\nother: out"
         self.check_touch("out", recipe, "out", "$RUN make other", is_replayed=True)
 
-    @needs("cargo", "make")
-    def test_make_has_got_an_option_from_an_outer_one(self):
-        files = {"Makefile": f"a:\n\t{TEST}\n", "inner/Makefile": "a:\n\techo $(if $(CC),good)\n"}
+    def check_outer_make(self, inner, earlier, later, **variables):
+        """The makefile `inner` prints "good" under the command `earlier`, but not under `later`."""
+        files = {"Makefile": f"a:\n\t{TEST}\n", "inner/Makefile": inner}
         files = crate_that_runs("make -s --no-print-directory -C inner", files)
         self.checkout(files)
-        self.passes("make")
-        self.passes("make -R")
+        self.passes(earlier)
+        self.passes(later, **variables)
         self.checkout(files, "second")
-        self.assert_fails_as_bare("make -R")
+        self.assert_fails_as_bare(later, **variables)
+
+    @needs("cargo", "make")
+    def test_make_has_got_an_option_from_an_outer_one(self):
+        self.check_outer_make("a:\n\techo $(if $(CC),good)\n", "make", "make -R")
 
     @needs("cargo", "make")
     def test_make_has_got_an_assignment_from_an_outer_one(self):
-        files = {"Makefile": f"test:\n\t{TEST}\n", "inner/Makefile": "V = bad\na:\n\techo $(V)\n"}
-        files = crate_that_runs("make -s --no-print-directory -C inner", files)
-        self.checkout(files)
-        self.passes("make V=good")
-        self.passes("make", V="good")
-        self.checkout(files, "second")
-        self.assert_fails_as_bare("make", V="good")
+        self.check_outer_make("V = bad\na:\n\techo $(V)\n", "make V=good", "make", V="good")
 
     @needs("cargo")
     def test_cargo_has_skipped_a_program(self):
