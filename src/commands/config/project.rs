@@ -74,11 +74,12 @@ impl Project {
         Profiles(&self.profile)
     }
 
-    /// Whether commands get this variable.
+    /// Whether commands get this variable. `PWD` needs no entry in the list: only a shell would set
+    /// it again, and a makefile's `$(PWD)/build` would mean `/build`.
     pub(crate) fn passes(&self, name: &OsStr) -> bool {
         let bytes = name.as_encoded_bytes();
         let is_listed = self.variables.as_ref().is_none_or(|listed| any_matches(listed, bytes));
-        (is_listed || bytes.starts_with(b"EVALMESH_"))
+        (is_listed || name == "PWD" || bytes.starts_with(b"EVALMESH_"))
             && name != crate::node::bucket_calls::BUCKET_KEY_VAR
             && !self.without_variables.iter().any(|other| name == other.as_str())
     }

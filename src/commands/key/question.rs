@@ -372,7 +372,7 @@ impl Question {
         let mut names: Vec<_> =
             names.filter(|name| !self.project.without_variables.contains(name)).collect();
         // Every shell sets these by itself.
-        names.retain(|name| name != "PWD" && !SHELL_VARIABLES.contains(&name.as_str()));
+        names.retain(|name| !SHELL_VARIABLES.contains(&name.as_str()));
         names.retain(|name| name != crate::node::bucket_calls::BUCKET_KEY_VAR);
         names.sort();
         let (ambient, others): (Vec<_>, Vec<_>) =

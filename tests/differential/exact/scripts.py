@@ -116,6 +116,12 @@ class Scripts(Case):
             self.checkout({"Makefile": "all:\n\t@echo $(abspath ../prefix)\n"}, f"{parent}/app")
             self.assertEqual(self.passes("make").stdout, f"{self.base}/{parent}/prefix\n")
 
+    @needs("make")
+    def test_make_gets_the_current_directory_with_a_list_of_variables(self):
+        self.checkout({"evalmesh.toml": 'variables = ["PATH", "HOME"]\n',
+                       "Makefile": "all:\n\ttest -f '$(PWD)/Makefile'\n"})
+        self.passes("make")
+
     @needs("cmake", "ninja", "cargo")
     def test_nothing_that_a_script_asks_for_is_withheld_in_silence(self):
         settings = {"evalmesh.toml": 'variables = ["PATH", "HOME", "CARGO_*", "RUSTUP_*"]\n'}
