@@ -29,8 +29,8 @@ pub(crate) struct Given {
     pub(crate) asks_for_path: bool,
     /// Whether no map of paths applies to one of these words.
     pub(crate) asks_for_real_path: bool,
-    /// Whether it compiles its standard input, which cannot be searched.
-    pub(crate) compiles_stdin: bool,
+    /// Whether it compiles its standard input or another descriptor, which cannot be searched.
+    pub(crate) reads_pipe: bool,
     /// Whether it records where its sources are, as debug information does.
     pub(crate) records_paths: bool,
     /// The directories whose paths it does not replace when it records them.
@@ -59,7 +59,7 @@ impl Given {
         let mut given = Self {
             unknown: rule.understood.as_ref().and_then(|it| it.first_unknown(&args, env)),
             clock_word: rule.clock_words.iter().find(is_in_args).cloned(),
-            compiles_stdin: args.iter().any(|arg| arg == "-"),
+            reads_pipe: args.iter().any(|arg| names_descriptor(arg)),
             // What it prints may be packed before anything has searched it.
             asks_for_path: args.iter().any(|arg| arg == "-E" || arg == "-o-"),
             records_paths: has_any(&hidden.recorded_by),
@@ -128,7 +128,7 @@ impl Given {
         self.clock_word = self.clock_word.take().or(other.clock_word);
         self.asks_for_path |= other.asks_for_path;
         self.asks_for_real_path |= other.asks_for_real_path;
-        self.compiles_stdin |= other.compiles_stdin;
+        self.reads_pipe |= other.reads_pipe;
         self.records_paths |= other.records_paths;
         self.recorded.extend(other.recorded);
         self.absolute.extend(other.absolute);
@@ -136,6 +136,11 @@ impl Given {
         self.passed_through.extend(other.passed_through);
         self.as_data.extend(other.as_data);
     }
+}
+
+/// Whether an argument names an open descriptor instead of a file, as `-` and `<(..)` do.
+fn names_descriptor(arg: &str) -> bool {
+    arg == "-" || ["/dev/stdin", "/dev/fd/", "/proc/self/fd/"].iter().any(|it| arg.contains(it))
 }
 
 impl Understood {

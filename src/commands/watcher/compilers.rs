@@ -128,9 +128,8 @@ impl<'a> Compilers<'a> {
         argv: &[String],
         files: &(impl Iterator<Item = &'p PathBuf> + Clone),
     ) {
-        let is_piped = |calls: &&mut Calls<'_>| {
-            calls.given.compiles_stdin && !calls.rule.clock_words.is_empty()
-        };
+        let is_piped =
+            |calls: &&mut Calls<'_>| calls.given.reads_pipe && !calls.rule.clock_words.is_empty();
         for calls in self.0.iter_mut().filter(is_piped) {
             let unsearched =
                 files.clone().filter(|path| !calls.searched.contains(*path) && path.is_file());

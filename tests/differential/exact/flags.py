@@ -100,6 +100,14 @@ common.pch: common.h\n\tclang -c -x c-header common.h -o common.pch\n""",
         self.checkout({"Makefile": f"unit.o:\n\techo '{HAS_TIME}' | cc -xc -c - -o unit.o\n"})
         self.check_time_in_object("make")
 
+    @needs("make", "cc")
+    def test_a_time_macro_is_in_a_pipe_that_has_a_path(self):
+        for number, path in enumerate(["/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"]):
+            with self.subTest(path):
+                rule = f"unit.o:\n\techo '{HAS_TIME}' | cc -xc -c {path} -o unit.o\n"
+                self.checkout({"Makefile": rule}, str(number))
+                self.check_time_in_object("make")
+
     def check_time_in_removed_source(self, command):
         """make removes unit.c, which is an intermediate file."""
         self.checkout({"unit.in": HAS_TIME, "Makefile": "all: unit.o\n%.c: %.in\n\tcp $< $@\n"})
