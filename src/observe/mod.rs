@@ -552,7 +552,7 @@ impl std::fmt::Display for Untracked {
             Self::Network => "it used the network",
             Self::Socket => "it talked to another process over a socket",
             Self::SharedMemory => "it used memory that is shared with other processes",
-            Self::Namespaces => "it changed namespaces or mounts",
+            Self::Namespaces => "it changed namespaces, mounts or its root directory",
             Self::Terminal => "it opened the terminal",
             Self::TerminalSetup => "it set up the terminal",
             Self::StandardInput => "it may have read standard input",

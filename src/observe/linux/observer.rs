@@ -218,13 +218,7 @@ impl Observer {
                 self.report_open(notification, arg, args[flags], sink)
             }
             Syscall::Openat2 { how, path: arg } => {
-                // The flags are the first field of `struct open_how`. `Ok(None)` means an invalid
-                // pointer, so the call will fail.
-                match self.memory.read_u64(notification.pid, args[how]) {
-                    Ok(Some(flags)) => self.report_open(notification, arg, flags, sink),
-                    Ok(None) => {}
-                    Err(_) => self.report_unreadable(notification, sink),
-                }
+                self.report_openat2(notification, arg, args[how], sink)
             }
             Syscall::ChangeDirectory(arg) => self.report_directory(notification, arg, sink),
             Syscall::AccessFd(how, fd) => {
@@ -369,6 +363,28 @@ impl Observer {
             | Target::ProcessorInfo
             | Target::KernelSetting(_)
             | Target::SystemFile => {}
+        }
+    }
+
+    /// `how` is the address of a `struct open_how`, whose fields are the flags, the mode, and the
+    /// rules for resolving the path.
+    fn report_openat2(
+        &mut self,
+        notification: &Notification,
+        arg: PathArg,
+        how: u64,
+        sink: &mut dyn EventSink,
+    ) {
+        let mut field = |offset| self.memory.read_u64(notification.pid, how.wrapping_add(offset));
+        match (field(0), field(16)) {
+            // The path and its symlinks are resolved as after `chroot`.
+            (Ok(_), Ok(Some(resolve))) if resolve & libc::RESOLVE_IN_ROOT != 0 => {
+                sink.on_untracked(Untracked::Namespaces)
+            }
+            (Ok(Some(flags)), Ok(_)) => self.report_open(notification, arg, flags, sink),
+            // The pointer is invalid, so the call will fail.
+            (Ok(None), Ok(_)) => {}
+            _ => self.report_unreadable(notification, sink),
         }
     }
 
