@@ -26,6 +26,29 @@ pub(crate) fn start_writeback(file: &File, offset: u64, len: u64) {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn start_writeback(_: &File, _: u64, _: u64) {}
 
+/// Makes the process end before the destructors of its libraries run. Rust's standard output is
+/// flushed by then. mimalloc's destructor would return the heap to the kernel piece by piece, which
+/// takes a twentieth of a cache hit.
+#[cfg(all(target_os = "linux", target_env = "gnu", feature = "cli"))]
+pub(crate) fn skip_destructors_at_exit() {
+    use std::ffi::{c_int, c_void};
+
+    unsafe extern "C" {
+        fn on_exit(handler: extern "C" fn(c_int, *mut c_void), argument: *mut c_void) -> c_int;
+    }
+    extern "C" fn end(status: c_int, _: *mut c_void) {
+        // SAFETY: no memory is passed.
+        unsafe { libc::_exit(status) }
+    }
+    // SAFETY: the declaration is that of on_exit(3), and the handler ignores its argument.
+    // If the call fails, the destructors run.
+    unsafe { on_exit(end, std::ptr::null_mut()) };
+}
+
+/// Does nothing: only glibc tells a handler the exit status.
+#[cfg(all(not(all(target_os = "linux", target_env = "gnu")), feature = "cli"))]
+pub(crate) fn skip_destructors_at_exit() {}
+
 /// Keeps a child process from inheriting the descriptors that this process has inherited, except
 /// the standard streams and `kept`. What this process opens itself has `FD_CLOEXEC` already.
 #[cfg(all(unix, feature = "cli"))]

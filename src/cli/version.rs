@@ -12,6 +12,7 @@ pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
     if let Some(commit) = commit {
         COMMIT.get_or_init(|| commit.to_owned());
     }
+    crate::sys::skip_destructors_at_exit();
     super::main()
 }
 

@@ -72,6 +72,8 @@ pub(crate) enum TrustCall {
         questions: Vec<ContentId>,
         accept: Option<Accept>,
     },
+    /// As `AcceptedRecord`, without the trace.
+    BriefRecord(ContentId, Option<Accept>),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,6 +195,10 @@ impl Node {
             TrustCall::AcceptedRecord(id, accept) => {
                 let record = self.accepted_record(id, or_default(accept)).await?;
                 TrustResponse::Record(record.map(Box::new))
+            }
+            TrustCall::BriefRecord(id, accept) => {
+                let record = self.accepted_record(id, or_default(accept)).await?;
+                TrustResponse::Record(record.map(|it| Box::new(Record { trace: None, ..it })))
             }
             TrustCall::AcceptedTime(id, accept) => {
                 TrustResponse::Time(self.accepted_time(id, or_default(accept)).await?)

@@ -348,7 +348,9 @@ async fn conclude(
         super::bucket::warn_of_problem(host).await;
     }
     let record = match outcome.provenance {
-        Provenance::Replayed { id, .. } if is_verbose => host.record_of(id).await.ok().flatten(),
+        Provenance::Replayed { id, .. } if is_verbose => {
+            host.brief_record_of(id).await.ok().flatten()
+        }
         _ => None,
     };
     let names = record.as_ref().map(|_| Names::saved(data_dir));

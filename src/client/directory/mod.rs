@@ -210,7 +210,7 @@ impl Directory {
                 }
                 TrustResponse::LastWithdrawal(last)
             }
-            TrustCall::AcceptedRecord(id, _) => {
+            TrustCall::AcceptedRecord(id, _) | TrustCall::BriefRecord(id, _) => {
                 TrustResponse::Record(self.record_of(id).map(Box::new))
             }
             TrustCall::AcceptedTime(id, _) => {

@@ -61,6 +61,14 @@ impl Host {
         Ok(false)
     }
 
+    /// As [`Self::record_of`], for callers that need no trace. That may list thousands of inputs.
+    pub(crate) async fn brief_record_of(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
+        match self.call_if_known(calls::brief_record(id, self.accepted())).await? {
+            Some(record) => Ok(record),
+            None => self.record_of(id).await,
+        }
+    }
+
     /// Whether this node has an answer to question `id` that is within [`Self::max_age`].
     pub(crate) async fn has_fresh(&self, id: ContentId) -> Result<bool, EvalError> {
         let Some(record) = self.record_of(id).await? else { return Ok(false) };
@@ -170,7 +178,14 @@ impl Host {
 
     /// Waits a moment for the record of an answer that has just been fetched.
     pub(crate) async fn until_recorded(&self, answer: &Answer) -> Result<(), EvalError> {
-        self.time_after(answer).await.map(drop)
+        let digest = answer.reply.answer();
+        for _ in 0..MAX_POLLS_FOR_TIME {
+            if self.brief_record_of(answer.id).await?.is_some_and(|it| it.answer() == digest) {
+                break;
+            }
+            self.wait_for_record().await?;
+        }
+        Ok(())
     }
 
     /// The answer came from a peer, and its record is not yet written locally.

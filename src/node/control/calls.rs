@@ -231,6 +231,10 @@ pub(crate) fn accepted_record(id: ContentId, accept: Option<Accept>) -> Typed<Op
     trust!(TrustCall::AcceptedRecord(id, accept), TrustResponse::Record(it) => it.map(|it| *it))
 }
 
+pub(crate) fn brief_record(id: ContentId, accept: Option<Accept>) -> Typed<Option<Record>> {
+    trust!(TrustCall::BriefRecord(id, accept), TrustResponse::Record(it) => it.map(|it| *it))
+}
+
 pub(crate) fn accepted_time(id: ContentId, accept: Option<Accept>) -> Typed<Option<AnswerTime>> {
     trust!(TrustCall::AcceptedTime(id, accept), TrustResponse::Time(time) => time)
 }
