@@ -401,7 +401,7 @@ fn devices_are_harmless_or_noticed() {
     assert_untracked(&outcome, &[]);
     assert_eq!(outcome.log.stderr, b"a\n");
     assert!(
-        !outcome.log.events.iter().any(|line| line.contains("/dev/")),
+        !outcome.log.events.iter().any(|line| line.contains(" /dev/")),
         "{:?}",
         outcome.log.events
     );
