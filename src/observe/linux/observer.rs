@@ -377,13 +377,10 @@ impl Observer {
     ) {
         let mut field = |offset| self.memory.read_u64(notification.pid, how.wrapping_add(offset));
         match (field(0), field(16)) {
-            // The path and its symlinks are resolved as after `chroot`.
-            (Ok(_), Ok(Some(resolve))) if resolve & libc::RESOLVE_IN_ROOT != 0 => {
-                sink.on_untracked(Untracked::Namespaces)
-            }
-            (Ok(Some(flags)), Ok(_)) => self.report_open(notification, arg, flags, sink),
+            (Ok(Some(flags)), Ok(Some(0))) => self.report_open(notification, arg, flags, sink),
             // The pointer is invalid, so the call will fail.
-            (Ok(None), Ok(_)) => {}
+            (Ok(None), Ok(_)) | (Ok(_), Ok(None)) => {}
+            // With such rules the path names another file, or it matters how it leads there.
             _ => self.report_unreadable(notification, sink),
         }
     }

@@ -544,9 +544,10 @@ fn what_cannot_be_followed_is_noticed() {
     assert_untracked(&call(libc::SYS_unshare, "0"), &[]);
     assert_untracked(&call(libc::SYS_unshare, "0x10000000"), &[Untracked::Namespaces]);
     let open = |resolve: u64| format!("-100, b\"x\", (c.c_uint64 * 3)(0, 0, {resolve}), 24");
-    assert_untracked(&call(libc::SYS_openat2, &open(libc::RESOLVE_BENEATH)), &[]);
-    let in_root = call(libc::SYS_openat2, &open(libc::RESOLVE_IN_ROOT));
-    assert_untracked(&in_root, &[Untracked::Namespaces]);
+    assert_untracked(&call(libc::SYS_openat2, &open(0)), &[]);
+    for rule in [libc::RESOLVE_IN_ROOT, libc::RESOLVE_NO_SYMLINKS] {
+        assert_untracked(&call(libc::SYS_openat2, &open(rule)), &[Untracked::Unreadable]);
+    }
     assert_untracked(&call(libc::SYS_shmget, "0, 8, 0o1600"), &[]);
     assert_untracked(&call(libc::SYS_shmget, "7, 8, 0"), &[Untracked::SharedMemory]);
     assert_untracked(&call(9999, "0"), &[Untracked::Unreadable]);
