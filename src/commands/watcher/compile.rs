@@ -17,6 +17,8 @@ use crate::memo::state::BaseDirs;
 const LISTS: [&str; 3] = ["-Wl,", "-Wa,", "-Wp,"];
 /// Variables that name a directory for other reasons than to find sources in it.
 const NO_SOURCE_PATHS: [&str; 5] = ["_", "HOME", "OLDPWD", "PATH", "PWD"];
+/// The options with which build scripts ask a C compiler what it supports.
+const MAKES_NO_CODE: [&str; 6] = ["-E", "-M", "-MM", "-###", "-fsyntax-only", "-o/dev/null"];
 
 /// What one or more calls of a compiler were given.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -29,8 +31,10 @@ pub(crate) struct Given {
     pub(crate) asks_for_path: bool,
     /// Whether no map of paths applies to one of these words.
     pub(crate) asks_for_real_path: bool,
-    /// Whether it compiles its standard input or another descriptor, which cannot be searched.
+    /// Whether it reads its standard input or another pipe, which cannot be searched.
     pub(crate) reads_pipe: bool,
+    /// Whether it also makes code from that, and does not only answer a question.
+    pub(crate) compiles_pipe: bool,
     /// Whether it records where its sources are, as debug information does.
     pub(crate) records_paths: bool,
     /// The directories whose paths it does not replace when it records them.
@@ -56,10 +60,12 @@ impl Given {
         let (hidden, args) = (&rule.hidden_paths, joined(rule.understood.as_ref(), args));
         let has_any = |patterns: &[String]| args.iter().any(|arg| any_matches(patterns, arg));
         let is_in_args = |word: &&String| args.iter().any(|arg| arg.contains(*word));
+        let reads_pipe = args.iter().any(|arg| names_descriptor(arg));
         let mut given = Self {
             unknown: rule.understood.as_ref().and_then(|it| it.first_unknown(&args, env)),
             clock_word: rule.clock_words.iter().find(is_in_args).cloned(),
-            reads_pipe: args.iter().any(|arg| names_descriptor(arg)),
+            reads_pipe,
+            compiles_pipe: reads_pipe && !args.iter().any(|arg| MAKES_NO_CODE.contains(&&**arg)),
             // What it prints may be packed before anything has searched it.
             asks_for_path: args.iter().any(|arg| arg == "-E" || arg == "-o-"),
             records_paths: has_any(&hidden.recorded_by),
@@ -129,6 +135,7 @@ impl Given {
         self.asks_for_path |= other.asks_for_path;
         self.asks_for_real_path |= other.asks_for_real_path;
         self.reads_pipe |= other.reads_pipe;
+        self.compiles_pipe |= other.compiles_pipe;
         self.records_paths |= other.records_paths;
         self.recorded.extend(other.recorded);
         self.absolute.extend(other.absolute);

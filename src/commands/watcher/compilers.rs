@@ -49,7 +49,7 @@ pub(super) struct Hidden {
     pub(super) parents: BTreeSet<Input>,
     /// Whether they depend on how `PWD` spells the current directory.
     pub(super) has_spelling: bool,
-    /// A word with which they depend on the clock.
+    /// A word or a source with which they may depend on the clock.
     pub(super) clock_word: Option<String>,
     /// Something that is not understood, with which they may depend on anything.
     pub(super) unknown: Option<String>,
@@ -94,6 +94,11 @@ impl<'a> Compilers<'a> {
         excepted.is_some()
     }
 
+    /// Notes that a compiler opens a named pipe.
+    pub(super) fn on_read_of_pipe(&mut self, rule: &'a PartRule) {
+        self.calls(rule).given.compiles_pipe = true;
+    }
+
     /// Notes that another program opens a file. It may pack or hash the output of a compiler, so
     /// that the search of the command's own files would not find a path that is in it.
     pub(super) fn on_read_by_other(&mut self, path: &Path, dirs: &BaseDirs) {
@@ -121,7 +126,7 @@ impl<'a> Compilers<'a> {
         }
     }
 
-    /// Searches for the clock in what may have been piped to a compiler: the command line, and the
+    /// Searches for the clock in what may have been piped to a preprocessor: the command line, and the
     /// files of the project that the command has read.
     pub(super) fn search_piped<'p>(
         &mut self,
@@ -203,6 +208,10 @@ impl Calls<'_> {
     fn add_hidden(&self, question: &Question, hidden: &mut Hidden) {
         let given = &self.given;
         hidden.clock_word = hidden.clock_word.take().or_else(|| given.clock_word.clone());
+        // Nothing tells whether that had a time macro, or the path of the checkout.
+        if given.compiles_pipe && self.has_written && !self.rule.clock_words.is_empty() {
+            hidden.clock_word.get_or_insert_with(|| "a source from a pipe".to_owned());
+        }
         // One that writes no file was only asked a question, unless it is a preprocessor.
         let has_preprocessed = !self.rule.clock_words.is_empty() && !self.of_sources.is_empty();
         if !self.has_written && !has_preprocessed && question.part.is_none() {

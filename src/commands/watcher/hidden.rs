@@ -1,6 +1,7 @@
 //! Tracks the inputs that follow from what a program is, although no access shows them.
 
 use std::ffi::OsString;
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -81,7 +82,14 @@ impl<'a> Watcher<'a> {
     pub(super) fn track_opening(&mut self, named: &Path, resolved: &Path, access: Access) {
         let (compiler, dirs) = (self.processes.traits().compiler, &self.question.dirs);
         match compiler {
-            Some(_) if !self.stat.is_file(resolved) => {}
+            Some(rule) if !self.stat.is_file(resolved) => {
+                let is_pipe = self.stat.of(resolved).is_ok_and(|it| it.file_type().is_fifo());
+                // With `-flto`, gcc starts a make, which opens the jobserver of the outer one.
+                let name = resolved.file_name().unwrap_or_default().as_encoded_bytes();
+                if is_pipe && !name.starts_with(b"GMfifo") {
+                    self.compilers.on_read_of_pipe(rule);
+                }
+            }
             Some(rule) => {
                 if self.compilers.on_read(rule, named, resolved, dirs) {
                     self.track_processor();

@@ -108,6 +108,25 @@ common.pch: common.h\n\tclang -c -x c-header common.h -o common.pch\n""",
                 self.checkout({"Makefile": rule}, str(number))
                 self.check_time_in_object("make")
 
+    @needs("cc", "gzip")
+    def test_a_time_macro_is_in_a_pipe_and_in_no_text(self):
+        for number, line in enumerate([
+            "gzip -cd unit.gz | cc -xc -c - -o unit.o",
+            "mkfifo unit.c; gzip -cd unit.gz > unit.c & cc -c unit.c; wait; rm unit.c",
+        ]):
+            with self.subTest(line):
+                self.checkout({"job": sh(line), "unit": HAS_TIME}, str(number))
+                self.prepare("gzip unit")
+                self.check_time_in_object("./job")
+
+    @needs("cc")
+    def test_a_question_in_a_pipe_keeps_a_build_cached(self):
+        questions = ["echo | cc -dM -E - > macros", "echo | cc -xc -c - -o /dev/null"]
+        self.checkout({"job": sh(*questions, "cc -c unit.c"), "unit.c": "int one = 1;\n"})
+        self.passes("./job")
+        self.prepare("rm macros unit.o")
+        self.assertTrue(self.passes("./job").is_replayed)
+
     def check_time_in_removed_source(self, command):
         """make removes unit.c, which is an intermediate file."""
         self.checkout({"unit.in": HAS_TIME, "Makefile": "all: unit.o\n%.c: %.in\n\tcp $< $@\n"})
