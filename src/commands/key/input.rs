@@ -87,6 +87,7 @@ pub(crate) const INDEX: &str = "what git's index lists";
 /// Marks a run whose tests had none of its streams. It has no value.
 pub(crate) const CAPTURE: &str = "that the output of its tests is captured";
 pub(crate) const WAY_OUT: &str = "the way out of the project";
+pub(crate) const WAY_IN: &str = "the way into the project";
 /// Followed by a portable name.
 pub(crate) const MOUNT: &str = "the mount of ";
 /// Followed by two portable names.

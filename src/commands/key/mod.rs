@@ -13,4 +13,4 @@ pub(super) mod software;
 pub(crate) mod streams;
 pub(super) mod texts;
 pub(super) mod variables;
-mod way;
+pub(super) mod way;

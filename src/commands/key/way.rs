@@ -21,6 +21,12 @@ pub(super) fn to_directory(
     is_other_way.then(|| portable_text(spelled.as_os_str().as_encoded_bytes(), dirs))
 }
 
+/// The path that a shell's `pwd` gives to the workspace, if that is not its real one.
+pub(crate) fn into_workspace(dirs: &BaseDirs) -> Option<Vec<u8>> {
+    let spelled = spelled_workspace(dirs).filter(|it| *it != dirs.workspace)?;
+    Some(spelled.into_os_string().into_encoded_bytes())
+}
+
 /// Where `cd ..` first departs from the real parents of the workspace. Empty if it never does.
 pub(super) fn out_of_workspace(dirs: &BaseDirs) -> Vec<u8> {
     let spelled = spelled_workspace(dirs);

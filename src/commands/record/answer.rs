@@ -140,6 +140,13 @@ impl Answer {
             for_replay.extend(named_logs(&observed.logs, &printed, question));
         }
         for_replay.extend(conditions_of_streams(&printed, question));
+        // After `cd` through a symlink, a shell gives the same checkout another path.
+        let place = Input::location(Location::Workspace);
+        if !question.is_compiler()
+            && [&inputs, &for_replay].iter().any(|it| it.contains_key(&place))
+        {
+            for_replay.extend([Input::new(Kind::Machine, input::WAY_IN).now(dirs)]);
+        }
         for (input, fingerprint) in inputs.iter_mut().chain(&mut for_replay) {
             *fingerprint = input.fingerprint_in_part(question).unwrap_or(*fingerprint);
         }

@@ -21,7 +21,6 @@ use crate::commands::key::input;
 use crate::commands::key::input::{
     ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind, NAMED_PARENTS, PROCESSOR,
 };
-use crate::commands::key::locations;
 use crate::commands::key::locations::Location;
 use crate::commands::key::question::{MAX_HASHED_BYTES, Question};
 use crate::commands::key::search_path;
@@ -29,6 +28,7 @@ use crate::commands::key::texts::{
     MAX_SEARCHED_BYTES, is_in_venv, read_known_length, read_searched_text,
 };
 use crate::commands::key::variables;
+use crate::commands::key::{locations, way};
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Observed;
 use crate::commands::watcher::output::Printed;
@@ -152,6 +152,10 @@ pub(crate) fn find(
     }
     found.extend(names.variables.iter().map(|name| Input::new(Kind::Variable, name)));
     found.extend(values_in(question, &produced));
+    let is_produced = |way: Vec<u8>| produced.iter().any(|it| memmem::find(it, &way).is_some());
+    if way::into_workspace(dirs).is_some_and(is_produced) {
+        for_replay.insert(Input::location(Location::Workspace));
+    }
     found.extend(search_path_in(&observed.inputs, &shared[..shared.len() - 1]));
     Ok(Mentions {
         inputs: found.into_iter().map(|input| input.now(dirs)).collect_large_map(),

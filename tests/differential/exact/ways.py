@@ -28,6 +28,12 @@ class Ways(Case):
         shown = [self.show_in(it) for it in [".", "../1/first", "../2/first"]]
         self.assertEqual(shown, ["0\n", "1\n", "2\n"])
 
+    def test_an_output_has_the_path_by_which_the_shell_has_come(self):
+        self.checkout({"sub/show": sh('cd .. && echo "$(pwd)/include"')})
+        self.prepare("ln -s first ../link; ln -s first ../other")
+        for name in ["first", "link", "other", "first"]:
+            self.assertEqual(self.show_in(f"../{name}/sub"), f"{self.base}/{name}/include\n")
+
     def test_a_command_that_stays_inside_hits_through_a_link(self):
         self.checkout({"job": sh("cd gates && cd .. && cat title")})
         self.prepare("mkdir ../links; ln -s ../first ../links")

@@ -8,8 +8,8 @@ use std::{fs, io};
 use super::{
     CAPTURE, EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, Input, KERNEL,
     KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, ONE_MOUNT, OTHER_COPY, OUTPUT_FILE,
-    OUTPUT_WIDTH, PARENT, PROCESSOR, SANDBOX, USABLE_CACHE, WAY_OUT, WORKSPACE, WORKSPACE_BY_NAME,
-    WRITABLE, encoded_time, entry_modified, two_paths,
+    OUTPUT_WIDTH, PARENT, PROCESSOR, SANDBOX, USABLE_CACHE, WAY_IN, WAY_OUT, WORKSPACE,
+    WORKSPACE_BY_NAME, WRITABLE, encoded_time, entry_modified, two_paths,
 };
 use crate::commands::key::locations::{self, Location};
 use crate::commands::key::{confinement, libraries, software, texts, way};
@@ -27,6 +27,7 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         WORKSPACE | WORKSPACE_BY_NAME => {
             Location::Workspace.path(dirs).unwrap_or_default().to_owned()
         }
+        WAY_IN => way::into_workspace(dirs).unwrap_or_default(),
         WAY_OUT => way::out_of_workspace(dirs),
         EXCLUSIONS => repository::exclusions(dirs),
         INDEX => repository::index_entries(&dirs.workspace),
@@ -86,8 +87,17 @@ impl Input {
     /// Whether it is a property that a command's watcher derives from its other inputs, its output
     /// or its own process. Any other one passes from a part to its whole as it is.
     pub(crate) fn is_derived_property(&self) -> bool {
-        let names =
-            [CAPTURE, HOME, HOST_NAME, IGNORED_SIGNALS, KERNEL, OUTPUT_FILE, SANDBOX, WORKSPACE];
+        let names = [
+            CAPTURE,
+            HOME,
+            HOST_NAME,
+            IGNORED_SIGNALS,
+            KERNEL,
+            OUTPUT_FILE,
+            SANDBOX,
+            WAY_IN,
+            WORKSPACE,
+        ];
         let prefixes = [MODIFIED, NAMED_PARENTS, OTHER_COPY, PARENT];
         names.iter().any(|name| self.name == name.as_bytes())
             || prefixes.iter().any(|prefix| self.name.starts_with(prefix.as_bytes()))
