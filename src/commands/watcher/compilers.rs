@@ -126,8 +126,8 @@ impl<'a> Compilers<'a> {
         }
     }
 
-    /// Searches for the clock in what may have been piped to a preprocessor: the command line, and the
-    /// files of the project that the command has read.
+    /// Searches for the clock in what may have been piped to a preprocessor: the command line, and
+    /// the files of the project that the command has read.
     pub(super) fn search_piped<'p>(
         &mut self,
         argv: &[String],
