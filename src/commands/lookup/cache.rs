@@ -211,13 +211,8 @@ impl<'a> Cache<'a> {
             let is_likely = scope == Scope::Shared && !of_failures;
             for mut summaries in self.lists(scope).summaries(of_failures, is_likely).await? {
                 let dirs = &self.question.dirs;
-                // Most lists of one command have the same witnesses.
-                let mut known = HashMap::<Vec<u8>, bool>::default();
-                let mut exists = |name: &Vec<u8>| {
-                    let entry = known.entry(name.clone());
-                    *entry.or_insert_with(|| dirs.path(name).symlink_metadata().is_ok())
-                };
-                summaries.retain(|summary| summary.witnesses.iter().all(&mut exists));
+                let exists = |name: &Vec<u8>| dirs.path(name).symlink_metadata().is_ok();
+                summaries.retain(|summary| summary.witnesses.iter().all(exists));
                 self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
                 for summary in summaries.iter().take(MAX_LISTS_TRIED) {
                     self.outputs.note_summary((scope, summary.list), &summary.made);
