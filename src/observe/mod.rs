@@ -560,7 +560,7 @@ impl std::fmt::Display for Untracked {
             Self::SharedOutput => "its output was added to a file",
             Self::Device => "it used a device, or changed a setting of the kernel",
             Self::Processes => "it looked at other processes, or changed one",
-            Self::Unreadable => "one of its calls is not understood",
+            Self::Unreadable => "one of its calls could not be read, or is not understood",
             Self::Setuid => "it ran a program with more rights (setuid)",
             Self::SeccompTracer => "a tracer in it relies on seccomp, and may have missed calls",
             Self::IoUring => "it failed without io_uring",
