@@ -26,6 +26,29 @@ pub(crate) fn start_writeback(file: &File, offset: u64, len: u64) {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn start_writeback(_: &File, _: u64, _: u64) {}
 
+/// Gives the start of the heap ordinary pages. Call it before anything is allocated.
+///
+/// mimalloc asks for huge pages, which pays in a large heap. But the kernel clears 2 MB for the
+/// first byte that is used in each, which takes a fifth of a cache hit.
+#[cfg(all(target_os = "linux", feature = "cli"))]
+pub(crate) fn start_heap_with_small_pages() {
+    use mimalloc as _; // links the function
+
+    /// The smallest size that mimalloc accepts. Most commands need no more.
+    const BYTES: usize = 32 << 20;
+
+    unsafe extern "C" {
+        fn mi_reserve_os_memory(size: usize, commit: bool, allow_large: bool) -> libc::c_int;
+    }
+    // SAFETY: the declaration is that of mimalloc.h, and no memory is passed. If the call fails,
+    // mimalloc reserves memory as usual.
+    unsafe { mi_reserve_os_memory(BYTES, true, false) };
+}
+
+/// Does nothing: mimalloc asks only Linux for huge pages.
+#[cfg(all(not(target_os = "linux"), feature = "cli"))]
+pub(crate) fn start_heap_with_small_pages() {}
+
 /// Makes the process end before the destructors of its libraries run. Rust's standard output is
 /// flushed by then. mimalloc's destructor would return the heap to the kernel piece by piece, which
 /// takes a twentieth of a cache hit.

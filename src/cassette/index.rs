@@ -305,6 +305,17 @@ impl Index {
         Ok(state)
     }
 
+    /// [`Self::entries`], without those of a long history that are known to be retracted.
+    #[cfg(any(test, feature = "node"))]
+    pub(super) fn unretracted_entries(&self, id: &ContentId) -> Result<Vec<u64>, ReadError> {
+        let mut seqs = self.entries(id)?;
+        if seqs.len() > SHORT_HISTORY {
+            let retracted = self.question_state(id)?.retracted_seqs();
+            seqs.retain(|seq| !retracted.contains(seq));
+        }
+        Ok(seqs)
+    }
+
     /// The time of a question's latest answer or retraction in microseconds since 1970, or 0 if it
     /// has none. Skips unreadable entries.
     pub(super) fn latest_timestamp(&self, id: &ContentId) -> Result<u64, ReadError> {

@@ -57,6 +57,9 @@ pub(super) struct QuestionState {
     lost: Vec<AnswerEntry>,
     /// The last retraction of each answer.
     retracted: Vec<AnswerEntry>,
+    /// The answers that these have removed from `valid`. Their records can be large, so what is
+    /// known of them is kept.
+    removed: Vec<AnswerEntry>,
 }
 
 impl QuestionState {
@@ -77,7 +80,7 @@ impl QuestionState {
     pub(super) fn retract(&mut self, seq: u64, answer: u64) {
         let entry = AnswerEntry { seq, observed_at: None, answer: Some(answer) };
         let is_unaffected = |other: &AnswerEntry| other.answer != entry.answer || other.seq > seq;
-        self.valid.retain(is_unaffected);
+        self.removed.extend(self.valid.extract_if(.., |other| !is_unaffected(other)));
         self.lost.retain(is_unaffected);
         match self.retracted.iter_mut().find(|retraction| retraction.answer == entry.answer) {
             Some(retraction) => retraction.seq = retraction.seq.max(seq),
@@ -149,9 +152,20 @@ impl QuestionState {
         recent.map(|entry| entry.seq).collect()
     }
 
-    /// The times of the valid observations, by their sequence numbers.
+    /// The times of the valid and the retracted observations, by their sequence numbers.
     pub(super) fn times(&self) -> BTreeMap<u64, u64> {
-        self.valid.iter().filter_map(|entry| Some((entry.seq, entry.observed_at?))).collect_map()
+        let known = self.valid.iter().chain(&self.removed);
+        known.filter_map(|entry| Some((entry.seq, entry.observed_at?))).collect_map()
+    }
+
+    /// The sequence numbers of retractions, and of answers that are [`AnswerState::Retracted`].
+    #[cfg(any(test, feature = "node"))]
+    pub(super) fn retracted_seqs(&self) -> std::collections::BTreeSet<u64> {
+        let is_back = |entry: &AnswerEntry| {
+            self.valid.iter().chain(&self.lost).any(|other| other.answer == entry.answer)
+        };
+        let answers = self.removed.iter().filter(|entry| !is_back(entry));
+        answers.chain(&self.retracted).map(|entry| entry.seq).collect()
     }
 
     /// Whether `answer` is the preferred one.

@@ -244,8 +244,20 @@ impl Cassette {
 
     /// All readable records of a question, whether they are valid or not.
     pub(crate) fn records_of(&self, id: ContentId) -> Result<Vec<Record>, ReadError> {
+        self.records_in(self.inner.index.entries(&id)?, id)
+    }
+
+    /// Those of [`Self::records_of`] that are neither retracted nor withdrawn.
+    #[cfg(any(test, feature = "node"))]
+    pub(crate) fn standing_records_of(&self, id: ContentId) -> Result<Vec<Record>, ReadError> {
+        let mut records = self.records_in(self.inner.index.unretracted_entries(&id)?, id)?;
+        records.retain(|it| !self.is_retracted(id, it.answer()) && !self.is_withdrawn(it));
+        Ok(records)
+    }
+
+    fn records_in(&self, seqs: Vec<u64>, id: ContentId) -> Result<Vec<Record>, ReadError> {
         let mut records = Vec::new();
-        for seq in self.inner.index.entries(&id)? {
+        for seq in seqs {
             records.extend(record_at(&self.inner.ledger, seq)?.filter(|it| it.request == id));
         }
         Ok(records)

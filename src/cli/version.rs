@@ -9,6 +9,7 @@ use crate::node::COMMIT;
 #[doc(hidden)]
 #[must_use]
 pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
+    crate::sys::start_heap_with_small_pages();
     if let Some(commit) = commit {
         COMMIT.get_or_init(|| commit.to_owned());
     }

@@ -310,11 +310,8 @@ impl Node {
         let find = move || {
             let mut held = Vec::new();
             for id in wanted {
-                held.extend(cassette.records_of(id).map_err(ledger_error)?);
+                held.extend(cassette.standing_records_of(id).map_err(ledger_error)?);
             }
-            held.retain(|it| {
-                !cassette.is_retracted(it.request, it.answer()) && !cassette.is_withdrawn(it)
-            });
             Ok(held)
         };
         let held = self.run_blocking(find).await?;

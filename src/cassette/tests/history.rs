@@ -56,3 +56,25 @@ fn the_latest_record_is_found_whether_it_is_valid_or_not() {
     let found = cassette.lookup_with(id(1), u64::MAX, 60, |it| it.observed_at <= 60);
     assert!(matches!(found, Ok(Lookup::Hit(held)) if held.record().observed_at == 60));
 }
+
+#[test]
+fn the_standing_records_are_found_without_reading_the_retracted_ones() {
+    let storage = FaultyStorage::new(MemoryStorage::new());
+    let mut writer = history(&storage);
+    for time in 3..=100 {
+        writer.retract(id(1), observation(time).0.answer(), 200 + time).expect("retracts");
+    }
+    let (record, bytes) = observation(50);
+    writer.record(Record { observed_at: 400, ..record }, bytes).expect("records");
+    writer.commit().expect("commits");
+    let cassette = writer.cassette();
+    let times = || -> Vec<_> {
+        let records = cassette.standing_records_of(id(1)).expect("reads");
+        records.iter().map(|record| record.observed_at).collect()
+    };
+    // An answer that is recorded again stands in all its records.
+    assert_eq!(times(), [50, 2, 1, 400]);
+    storage.fail(Some(Op::Read), 10, std::io::ErrorKind::TimedOut);
+    assert_eq!(times(), [50, 2, 1, 400]);
+    assert!(cassette.records_of(id(1)).is_err(), "the fault is still to come");
+}
