@@ -33,12 +33,17 @@ pub(crate) fn start_writeback(_: &File, _: u64, _: u64) {}
 #[cfg(all(target_os = "linux", feature = "cli"))]
 pub(crate) fn start_heap_with_small_pages() {
     use mimalloc as _; // links the function
+    use rustix::process::{Resource, getrlimit};
 
     /// The smallest size that mimalloc accepts. Most commands need no more.
     const BYTES: usize = 32 << 20;
 
     unsafe extern "C" {
         fn mi_reserve_os_memory(size: usize, commit: bool, allow_large: bool) -> libc::c_int;
+    }
+    // The reservation would count against such a limit, and might leave no room for stacks.
+    if [Resource::Data, Resource::As].into_iter().any(|it| getrlimit(it).current.is_some()) {
+        return;
     }
     // SAFETY: the declaration is that of mimalloc.h, and no memory is passed. If the call fails,
     // mimalloc reserves memory as usual.

@@ -90,10 +90,15 @@ impl Identity {
 pub(crate) fn tight_limit() -> Option<&'static str> {
     const MIN_OPEN_FILES: u64 = 48;
     const MIN_STACK_BYTES: u64 = 2 << 20;
+    const MIN_MEMORY_BYTES: u64 = 128 << 20;
     let stack_of_threads = std::env::var("RUST_MIN_STACK").ok().and_then(|it| it.parse().ok());
     let is_below = |resource, needed| getrlimit(resource).current.is_some_and(|it| it < needed);
     if is_below(Resource::Fsize, MIN_FILE_BYTES) {
         Some("ulimit -f")
+    } else if is_below(Resource::Data, MIN_MEMORY_BYTES) {
+        Some("ulimit -d")
+    } else if is_below(Resource::As, MIN_MEMORY_BYTES) {
+        Some("ulimit -v")
     } else if is_below(Resource::Stack, MIN_STACK_BYTES) {
         Some("ulimit -s")
     } else if stack_of_threads.is_some_and(|bytes: u64| bytes < MIN_STACK_BYTES) {
