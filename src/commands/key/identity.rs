@@ -90,7 +90,8 @@ impl Identity {
 pub(crate) fn tight_limit() -> Option<&'static str> {
     const MIN_OPEN_FILES: u64 = 48;
     const MIN_STACK_BYTES: u64 = 2 << 20;
-    const MIN_MEMORY_BYTES: u64 = 128 << 20;
+    /// The largest answer is in memory several times while it is recorded, in over 2 GiB.
+    const MIN_MEMORY_BYTES: u64 = 4 << 30;
     let stack_of_threads = std::env::var("RUST_MIN_STACK").ok().and_then(|it| it.parse().ok());
     let is_below = |resource, needed| getrlimit(resource).current.is_some_and(|it| it < needed);
     if is_below(Resource::Fsize, MIN_FILE_BYTES) {

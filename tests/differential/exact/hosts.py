@@ -152,7 +152,8 @@ with socket.create_server(("127.0.0.1", 0)) as server:
 
     def test_a_command_runs_under_tight_limits_or_without_its_directory(self):
         self.checkout({})
-        for setup in ["ulimit -n 24", "ulimit -d 40000", "mkdir gone; cd gone; rmdir ../gone"]:
+        limits = ["ulimit -n 24", "ulimit -d 40000", "ulimit -v 2097152"]
+        for setup in [*limits, "mkdir gone; cd gone; rmdir ../gone"]:
             done = self.shell(f'{setup}; "$EVALMESH" run -v echo text')
             self.assertEqual((done.status, done.stdout), (0, "text\n"), done)
             self.assertIn("not cached", done.stderr)
