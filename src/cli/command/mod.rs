@@ -193,7 +193,10 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         note_withheld(&for_tools.clone().unwrap_or_default());
         run_unobserved(argv, timeout, &withheld)
     };
-    let mut question = match cacheable(question, is_nested, invocation.has_own_terms()) {
+    // A run under such a limit replaces no answer, so none may be used there either.
+    let limit = commands::tight_limit().filter(|_| !options.forget).map(Unobserved::Limit);
+    let question = cacheable(question, is_nested, invocation.has_own_terms());
+    let mut question = match question.and_then(|question| limit.map_or(Ok(question), Err)) {
         Ok(question) => question,
         Err(why) if must_not_run => {
             let message = format!("this command cannot be cached here, so it has no answer: {why}");
@@ -201,9 +204,6 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         }
         Err(why) => return uncached(why, false),
     };
-    if let Some(limit) = commands::tight_limit().filter(|_| !must_not_run) {
-        return uncached(Unobserved::Limit(limit), false);
-    }
     question.timeout = timeout;
     question.is_fresh = invocation.policy == Policy::WriteOnly;
     question.compares_files = options.verify.is_some();

@@ -91,8 +91,9 @@ fn describe(
 ) -> (bool, serde_json::Value, String) {
     let Ran { verdict, other_variables, .. } = ran;
     let variables = other_variables.as_deref().map(explain::describe_variables);
-    let caveats: Vec<_> =
-        variables.into_iter().chain(verdict.doubt.iter().map(ToString::to_string)).collect();
+    let doubt = verdict.doubt.iter().map(ToString::to_string);
+    let limit = crate::commands::tight_limit().map(|it| format!("`{it}` hides later failures"));
+    let caveats: Vec<_> = variables.into_iter().chain(doubt).chain(limit).collect();
     let is_green = verdict.status == 0 && caveats.is_empty();
     let mut object = json!({
         "green": is_green,

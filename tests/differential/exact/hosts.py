@@ -150,6 +150,17 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.passes("true")
         self.check_failure_stays_inside(f"{sys.executable} serve.py", "unshare --net")
 
+    def test_no_answer_is_used_under_a_limit_that_keeps_failures_from_being_recorded(self):
+        self.checkout({})
+        self.passes("true")
+        limited = 'ulimit -v 3000000; "$EVALMESH"'
+        replayed = self.shell(f"{limited} run --cached-only true")
+        self.assertEqual(replayed.status, 125, replayed)
+        self.assertIn("`ulimit -v` leaves evalmesh too little room", replayed.stderr)
+        asked = self.shell(f"{limited} ran true", RUN=f"{EVALMESH} run")
+        self.assertEqual(asked.status, 1, asked)
+        self.assertIn("`ulimit -v` hides later failures", asked.stdout)
+
     def test_a_command_runs_under_tight_limits_or_without_its_directory(self):
         self.checkout({})
         limits = ["ulimit -n 24", "ulimit -d 40000", "ulimit -v 2097152"]
