@@ -27,7 +27,7 @@ from pathlib import Path
 INPUTS = 5000
 CARGO_TEST = ["cargo", "test", "--quiet", "--offline"]
 READ_INPUTS = ["sh", "-c", "cat inputs/* | wc -c"]
-HIT_ROUNDS, MISS_ROUNDS = 35, 31
+HIT_ROUNDS, MISS_ROUNDS = 201, 31
 # A file that is younger than two seconds is read again for each hit.
 SETTLE_SECONDS = 3
 BENCH_ROUNDS = 11
