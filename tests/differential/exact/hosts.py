@@ -157,7 +157,7 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         replayed = self.shell(f"{limited} run --cached-only true")
         self.assertEqual(replayed.status, 125, replayed)
         self.assertIn("`ulimit -v` leaves evalmesh too little room", replayed.stderr)
-        asked = self.shell(f"{limited} ran true", RUN=f"{EVALMESH} run")
+        asked = self.shell(f"{limited} ran true")
         self.assertEqual(asked.status, 1, asked)
         self.assertIn("`ulimit -v` hides later failures", asked.stdout)
 
