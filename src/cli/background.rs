@@ -8,8 +8,8 @@
 //!
 //! The node exits after [`IDLE_TIMEOUT`] without clients, unless it serves the build cache or is in
 //! a fleet (a group of nodes that share results). `evalmesh stop` and a foreground `evalmesh up`
-//! also stop it. A command replaces it if the command is less sandboxed or a newer build; see
-//! [`should_replace`].
+//! also stop it. A command replaces it if the command is less sandboxed, less limited or a newer
+//! build; see [`should_replace`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -65,8 +65,9 @@ const INHERITED_ENV_PREFIXES: [&str; 13] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout of [`wait_for_peer_log`].
 const PEER_LOG_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a command starts a node again that was stopped before the command reached it.
-const MAX_RESTARTS: u32 = 3;
+/// How often a command starts a node again that was stopped before the command reached it, or that
+/// has ended under a [`tight_limit`].
+pub(super) const MAX_RESTARTS: u32 = 3;
 /// How much of the command line of a client `evalmesh stop` shows.
 const MAX_DESCRIPTION_CHARS: usize = 80;
 
@@ -277,6 +278,9 @@ struct LaunchInfo {
     built: u64,
     /// The number of seccomp filters. A node inherits them from the command that starts it.
     filters: u32,
+    /// Whether it has a [`tight_limit`], which a node inherits too.
+    #[serde(default)]
+    is_limited: bool,
 }
 
 impl LaunchInfo {
@@ -290,7 +294,11 @@ impl LaunchInfo {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let filters = status.lines().find_map(|line| line.strip_prefix("Seccomp_filters:"));
         let filters = filters.and_then(|filters| filters.trim().parse().ok());
-        Self { built: built.unwrap_or_default(), filters: filters.unwrap_or_default() }
+        Self {
+            built: built.unwrap_or_default(),
+            filters: filters.unwrap_or_default(),
+            is_limited: tight_limit().is_some(),
+        }
     }
 
     /// What the node on this directory wrote when it started. `None` for a foreground node.
@@ -300,13 +308,20 @@ impl LaunchInfo {
     }
 }
 
-/// Whether a command should replace the running node: if it has fewer seccomp filters, or as many
-/// and is a newer build. Otherwise one agent's sandbox would restrict all users of the node.
+/// The name of a resource limit of this process under which a node may fail to record an answer.
+pub(super) fn tight_limit() -> Option<&'static str> {
+    #[cfg(unix)]
+    return crate::commands::tight_limit();
+    #[cfg(not(unix))]
+    None
+}
+
+/// Whether a command should replace the running node: if it is less restricted, or as much and a
+/// newer build. Otherwise one agent's sandbox would restrict all users of the node.
 fn should_replace(node: Option<LaunchInfo>, command: LaunchInfo) -> bool {
     // A total order, so that two commands cannot keep replacing each other's node.
-    node.is_some_and(|node| {
-        (Reverse(node.filters), node.built) < (Reverse(command.filters), command.built)
-    })
+    let rank = |it: LaunchInfo| (Reverse(it.filters), !it.is_limited, it.built);
+    node.is_some_and(|node| rank(node) < rank(command))
 }
 
 /// Keeps other commands from starting a node on this directory until the result is dropped. `None`
@@ -453,7 +468,7 @@ mod tests {
 
     #[test]
     fn a_node_gives_way_to_a_newer_build_and_to_more_rights() {
-        let info = |built, filters| LaunchInfo { built, filters };
+        let info = |built, filters| LaunchInfo { built, filters, is_limited: false };
         let node = Some(info(5, 1));
         for (command, expected) in [
             (info(5, 1), false),
@@ -467,5 +482,15 @@ mod tests {
             assert_eq!(should_replace(node, command), expected, "{command:?}");
         }
         assert!(!should_replace(None, info(6, 0)), "somebody started it by hand");
+    }
+
+    #[test]
+    fn a_node_under_a_tight_limit_gives_way_even_to_an_older_build() {
+        let limited = LaunchInfo { built: 6, filters: 0, is_limited: true };
+        // As 0.1.0 writes it.
+        let free = serde_json::from_str(r#"{"built":5,"filters":0}"#).unwrap();
+        assert!(should_replace(Some(limited), free));
+        assert!(!should_replace(Some(free), limited));
+        assert!(!should_replace(Some(limited), limited));
     }
 }

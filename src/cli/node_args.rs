@@ -7,11 +7,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures::FutureExt;
 use tokio::runtime::Handle;
 
-use super::{DataDir, Failure, background};
+use super::background::{self, MAX_RESTARTS};
+use super::{DataDir, Failure};
 use crate::client::{Connection, Host, Reconnect};
 use crate::node::config::Config;
 use crate::node::control::{Client, ClientError};
@@ -96,11 +98,18 @@ impl NodeArgs {
 
     fn reconnect(&self, directory: &Path) -> Reconnect {
         let (directory, may_start) = (directory.to_owned(), self.may_start_daemon());
+        let ended_nodes = AtomicU32::new(0);
         Box::new(move || {
             let directory = directory.clone();
+            // Each node that this process starts inherits the limit, and may die of it.
+            let has_given_up = ended_nodes.fetch_add(1, Ordering::Relaxed) >= MAX_RESTARTS;
+            let limit = background::tight_limit().filter(|_| may_start && has_given_up);
             async move {
-                let client = connect(&directory, may_start).await;
-                client.map(Connection::from).map_err(|failure| failure.to_string())
+                let client = connect(&directory, may_start && limit.is_none()).await;
+                client.map(Connection::from).map_err(|failure| match limit {
+                    Some(limit) => format!("`{limit}` leaves a node too little room"),
+                    None => failure.to_string(),
+                })
             }
             .boxed()
         })

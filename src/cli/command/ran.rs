@@ -52,6 +52,12 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     let Some(question) = parse_question(&args.argv)? else {
         return Err(Failure::new(exit::USAGE, "the command is not UTF-8", None));
     };
+    // A failure under such a limit is not recorded. And a node that was started here might crash.
+    if let Some(limit) = crate::commands::tight_limit() {
+        let reason = format!("`{limit}` hides later failures");
+        let line = format!("not green: {reason}");
+        return report(args, false, &json!({ "green": false, "differs": [reason] }), &line);
+    }
     let store = Store::find(&args.node, &question.dirs.workspace)?;
     // The verdict with its record, or the reasons why there is none.
     let found = runtime()?.block_on(async {
@@ -77,7 +83,16 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
             (false, json!({ "green": false, "differs": reasons }), line)
         }
     };
-    let text = if args.json { object.to_string() } else { printable(&line) };
+    report(args, is_green, &object, &line)
+}
+
+fn report(
+    args: &Args,
+    is_green: bool,
+    object: &serde_json::Value,
+    line: &str,
+) -> Result<u8, Failure> {
+    let text = if args.json { object.to_string() } else { printable(line) };
     print_text(&format!("{text}\n"))?;
     Ok(if is_green { exit::OK } else { exit::FAILED })
 }
@@ -92,8 +107,7 @@ fn describe(
     let Ran { verdict, other_variables, .. } = ran;
     let variables = other_variables.as_deref().map(explain::describe_variables);
     let doubt = verdict.doubt.iter().map(ToString::to_string);
-    let limit = crate::commands::tight_limit().map(|it| format!("`{it}` hides later failures"));
-    let caveats: Vec<_> = variables.into_iter().chain(doubt).chain(limit).collect();
+    let caveats: Vec<_> = variables.into_iter().chain(doubt).collect();
     let is_green = verdict.status == 0 && caveats.is_empty();
     let mut object = json!({
         "green": is_green,

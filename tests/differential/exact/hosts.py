@@ -161,6 +161,20 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.assertEqual(asked.status, 1, asked)
         self.assertIn("`ulimit -v` hides later failures", asked.stdout)
 
+    def test_a_node_that_has_inherited_a_tight_limit_serves_no_command_without_it(self):
+        self.checkout({})
+        limit = 'grep "file size" "/proc/$(cat "$EVALMESH_DATA/lock")/limits"'
+        started = self.shell(f'ulimit -f 100000; "$EVALMESH" run --forget true; {limit}')
+        self.assertIn("102400000", started.stdout)
+        self.passes("true")
+        self.assertRegex(self.shell(limit).stdout, r"Max file size +unlimited")
+
+    def test_ran_starts_no_node_under_a_tight_limit(self):
+        self.checkout({})
+        asked = self.shell('ulimit -d 100000; "$EVALMESH" ran true')
+        self.assertEqual(asked.status, 1, asked)
+        self.assertFalse(Path(self.env["EVALMESH_DATA"], "lock").exists())
+
     def test_a_command_runs_under_tight_limits_or_without_its_directory(self):
         self.checkout({})
         limits = ["ulimit -n 24", "ulimit -d 40000", "ulimit -v 2097152"]
