@@ -55,6 +55,21 @@ class Kept(Case):
         self.passes("make -s test")
         self.prepare(f"test -f {out}")
 
+    @needs("make")
+    def test_a_stamp_stands_for_a_file_in_the_cache_or_an_empty_directory(self):
+        self.env["HOME"] = str(self.base / "home")
+        (self.base / "home/.cache/sdk").mkdir(parents=True)
+        temporary = self.enterContext(tempfile.TemporaryDirectory())
+        places = [("file", "echo >", "~/.cache/sdk/a"), ("folder", "mkdir", f"{temporary}/a")]
+        for name, making, out in places:
+            with self.subTest(name):
+                recipe = f"\t{making} {out}\n\ttouch $@\n"
+                self.checkout({"Makefile": f"test: stamp\nstamp:\n{recipe}"}, name)
+                self.passes("make -s test")
+                self.prepare(f"rm -r stamp {out}")
+                self.passes("make -s test")
+                self.prepare(f"test -e {out}")
+
     @needs("make", "cargo")
     def test_a_stamp_of_the_shell_is_not_restored_without_its_build(self):
         makefile = "test:\n\ttest -f built || { cargo build -q && touch built; }\n"

@@ -36,6 +36,18 @@ class Scripts(Case):
                 self.passes("make")
                 self.assert_fails_as_bare("make")
 
+    @needs("make", "cmake")
+    def test_a_script_of_cmake_finds_its_output_in_the_build_directory(self):
+        self.checkout({
+            "once.cmake": "if(EXISTS out)\nmessage(FATAL_ERROR again)\nendif()\nfile(WRITE out x)",
+            "CMakeLists.txt": "cmake_minimum_required(VERSION 3.16)\nproject(p NONE)\n"
+            "enable_testing()\nadd_test(t cmake -P ${CMAKE_SOURCE_DIR}/once.cmake)\n",
+            ".gitignore": "/b\n",
+        })
+        self.passes("cmake -B b")
+        self.passes("make -C b test")
+        self.assert_fails_as_bare("make -C b test")
+
     @needs("make")
     def test_a_job_that_has_kept_its_target_is_skipped_after_touch(self):
         self.checkout({"Makefile": "out: title\n\tcmp -s $< $@ || cp $< $@\n\techo x > log\n"})

@@ -98,9 +98,22 @@ impl Watcher<'_> {
                 let unit = &self.processes.units[*unit];
                 unit.parent.is_some() && !unit.is_test
             });
+            // A directory has no writer. One with files is known by those.
+            let is_empty = || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
             has_stamp
                 && (self.built_caches.is_locked(path)
-                    || self.rules.kind(path) == PathKind::Temporary && path.is_file() && is_of_job)
+                    || self.is_in_scratch_place(path)
+                        && (is_of_job && path.is_file() || is_empty()))
+        }
+    }
+
+    /// Whether a path is where a recipe may keep files of its own: in a temporary directory, or in
+    /// a part of `~/.cache` that no tool fills again by itself.
+    fn is_in_scratch_place(&self, path: &Path) -> bool {
+        match self.rules.kind(path) {
+            PathKind::Temporary => !self.rules.is_temporary_root(path),
+            PathKind::Ordinary => self.rules.is_download(path) && !self.is_download_of_tool(path),
+            _ => false,
         }
     }
 

@@ -59,10 +59,8 @@ impl<'a> Processes<'a> {
             });
             traits.always_runs |= found.is_some();
             self.always_runs = self.always_runs.take().or(found);
-            // Outside of a build, a generator's script leaves a file alone if it has the content.
-            let is_script = profile.compares_times
-                && self.innermost_tool(unit).is_none()
-                && own_args.iter().any(|it| it == "-E" || it.starts_with("-P"));
+            let is_in_build = self.innermost_tool(unit).is_some();
+            let is_script = profile.compares_times && runs_script(own_args, is_in_build);
             let operand = args[..args.len() - own_args.len()].last();
             let is_tool = self.profiles.is_of_project(profile)
                 || !is_own_script(program, operand, profile, self.dirs);
@@ -154,6 +152,18 @@ impl<'a> Processes<'a> {
         self.units[unit].is_go_link = is_link;
         Some(unit)
     }
+}
+
+/// Whether `CMake` runs code that may act on the files that it finds, before it writes them. Within
+/// a build, its own commands and generated scripts are trusted to give the same files in any case.
+fn runs_script(args: &[String], is_in_build: bool) -> bool {
+    let Some(at) = args.iter().position(|it| it == "-E" || it.starts_with("-P")) else {
+        return false;
+    };
+    let script = args[at].strip_prefix("-P").filter(|it| !it.is_empty());
+    let script = script.or(args.get(at + 1).map(String::as_str)).unwrap_or_default();
+    let is_generated = script.contains("CMakeFiles/") || script.ends_with("cmake_install.cmake");
+    !is_in_build || args[at] != "-E" && !is_generated
 }
 
 /// Whether a program is no script, and none of the project's.
