@@ -273,7 +273,7 @@ impl Node {
     /// which get 30 seconds.
     pub fn shutdown(self) {
         match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-            Ok(RuntimeFlavor::CurrentThread) => self.inner.stop(true),
+            Ok(RuntimeFlavor::CurrentThread) => self.stop_and_save(true),
             _ => self.shutdown_blocking(),
         }
     }
@@ -288,7 +288,12 @@ impl Node {
         if let Some(bucket) = self.bucket() {
             drop(blocking::block_on(spawn(&self.runtime(), bucket.close())));
         }
-        self.inner.stop(false);
+        self.stop_and_save(false);
+    }
+
+    /// Stops the node, and saves the retractions that it could not write earlier.
+    fn stop_and_save(&self, immediately: bool) {
+        self.inner.stop(immediately);
         #[cfg(feature = "net")]
         if let Err(error) = self.save_refused() {
             tracing::warn!(%error, "retractions are not saved");

@@ -324,7 +324,7 @@ async fn stop(
         if let Some(bucket) = node.bucket() {
             bucket.note_handed_over();
         }
-        tokio::task::spawn_blocking(move || node.shutdown()).await
+        tokio::task::spawn_blocking(move || node.shutdown_blocking()).await
     };
     // Stopping at once is safe: what was acknowledged is on disk.
     tokio::select! {

@@ -16,6 +16,15 @@ use super::StorageFile;
 /// Files that are open at the same time. A process may have 1024 by default on many systems.
 const MAX_OPEN: usize = 256;
 
+/// [`MAX_OPEN`], or fewer under a lower limit: clients and peers need descriptors too.
+fn max_open() -> usize {
+    #[cfg(unix)]
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    #[cfg(not(unix))]
+    let limit: Option<u64> = None;
+    limit.and_then(|limit| usize::try_from(limit / 4).ok()).unwrap_or(MAX_OPEN).min(MAX_OPEN)
+}
+
 /// The files that are open, by the id of their [`PooledFile`].
 #[derive(Debug, Default)]
 pub(super) struct Pool {
@@ -63,7 +72,7 @@ impl PooledFile {
         }
         let file = Arc::new(opened?);
         let mut open = self.pool.open.write().expect(NOT_POISONED);
-        if open.len() >= MAX_OPEN {
+        if open.len() >= max_open() {
             // Reopening is cheap, so all files are closed instead of tracking their use.
             open.clear();
         }

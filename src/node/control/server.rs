@@ -38,6 +38,8 @@ use crate::request::{Request, Terms};
 
 /// The maximum number of connected clients. Further ones wait to be accepted.
 const MAX_CLIENTS: usize = 256;
+/// A background node without clients ends once it has failed this often to accept one.
+const MAX_FAILED_ACCEPTS: u32 = 10;
 /// Threads for all clients: encoding a large answer takes a while.
 const THREADS: usize = 2;
 /// Frames that wait to be sent to a client.
@@ -88,12 +90,14 @@ impl Drop for ControlServer {
 
 async fn listen(node: Node, listener: Listener, mut stopped: oneshot::Receiver<()>) {
     let mut clients = JoinSet::new();
+    let mut failures = 0_u32;
     loop {
         tokio::select! {
             _ = &mut stopped => break,
             Some(_) = clients.join_next(), if !clients.is_empty() => {}
             accepted = listener.accept(), if clients.len() < MAX_CLIENTS => match accepted {
                 Ok((stream, pid)) => {
+                    failures = 0;
                     let (node, secret) = (node.clone(), listener.secret);
                     clients.spawn(async move {
                         if let Err(error) = serve_client(&node, stream, pid, secret).await {
@@ -103,6 +107,11 @@ async fn listen(node: Node, listener: Listener, mut stopped: oneshot::Receiver<(
                 }
                 Err(error) => {
                     warn!(%error, "cannot accept a client");
+                    failures = if clients.is_empty() { failures.saturating_add(1) } else { 0 };
+                    // No client will free a descriptor, and none can ask it to stop.
+                    if failures >= MAX_FAILED_ACCEPTS && node.inner.clients.in_background {
+                        node.inner.clients.state.send_modify(|state| state.stop_requested = true);
+                    }
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },

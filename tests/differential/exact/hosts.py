@@ -1,5 +1,6 @@
 """The host lacks something that observation needs."""
 
+import resource
 import sys
 from pathlib import Path
 
@@ -168,6 +169,38 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.assertIn("102400000", started.stdout)
         self.passes("true")
         self.assertRegex(self.shell(limit).stdout, r"Max file size +unlimited")
+
+    def limit_open_files_of_node(self, most):
+        """Returns a function that lifts the limit again."""
+        node = int(Path(self.env["EVALMESH_DATA"], "lock").read_text())
+        before = resource.prlimit(node, resource.RLIMIT_NOFILE)
+        resource.prlimit(node, resource.RLIMIT_NOFILE, (most, before[1]))
+        return lambda: resource.prlimit(node, resource.RLIMIT_NOFILE, before)
+
+    def test_a_node_that_can_accept_no_client_makes_way(self):
+        self.checkout({})
+        self.passes("true")
+        self.limit_open_files_of_node(3)
+        self.passes("true")
+
+    def test_a_failure_that_the_node_could_not_write_is_saved_when_it_stops(self):
+        self.checkout({"evalmesh.toml": 'ignore = ["hidden"]\n'})
+        command = "sh -c './pause fail; test ! -e hidden'"
+        self.passes(command, meanwhile={"fail": lambda: None})
+        self.assertTrue(self.is_green(command))
+        self.write({"hidden": ""})
+        lifts = []
+        limit = {"fail": lambda: lifts.append(self.limit_open_files_of_node(3))}
+        self.assertEqual(self.observed(f"--fresh {command}", meanwhile=limit).status, 1)
+        lifts.pop()()
+        self.shell('"$EVALMESH" stop')
+        self.assertFalse(self.is_green(command))
+
+    def test_map_runs_many_jobs_under_a_limit_on_data(self):
+        self.checkout({})
+        self.passes("true")
+        done = self.shell('ulimit -d 60000; "$EVALMESH" map -j32 sleep ::: 1.{10..41}')
+        self.assertEqual(done.status, 0, done)
 
     def test_ran_starts_no_node_under_a_tight_limit(self):
         self.checkout({})
