@@ -184,11 +184,11 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.passes("true")
 
     def test_a_failure_that_the_node_could_not_write_is_saved_when_it_stops(self):
-        self.checkout({"evalmesh.toml": 'ignore = ["hidden"]\n'})
-        command = "sh -c './pause fail; test ! -e hidden'"
+        self.checkout({})
+        command = "sh -c './pause fail; test ! -e gates/ignored'"
         self.passes(command, meanwhile={"fail": lambda: None})
         self.assertTrue(self.is_green(command))
-        self.write({"hidden": ""})
+        self.prepare("mv gates/fail gates/ignored")
         lifts = []
         limit = {"fail": lambda: lifts.append(self.limit_open_files_of_node(3))}
         self.assertEqual(self.observed(f"--fresh {command}", meanwhile=limit).status, 1)
