@@ -8,8 +8,8 @@
 //!
 //! The node exits after [`IDLE_TIMEOUT`] without clients, unless it serves the build cache or is in
 //! a fleet (a group of nodes that share results). `evalmesh stop` and a foreground `evalmesh up`
-//! also stop it. A command replaces it if the command is less sandboxed, a newer build or less
-//! limited; see [`should_replace`].
+//! also stop it. A command replaces it if the command is less sandboxed or a newer build; see
+//! [`should_replace`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -65,9 +65,8 @@ const INHERITED_ENV_PREFIXES: [&str; 13] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout of [`wait_for_peer_log`].
 const PEER_LOG_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a command starts a node again that was stopped before the command reached it, or that
-/// has ended under a [`tight_limit`].
-pub(super) const MAX_RESTARTS: u32 = 3;
+/// How often a command starts a node again that was stopped before the command reached it.
+const MAX_RESTARTS: u32 = 3;
 /// How much of the command line of a client `evalmesh stop` shows.
 const MAX_DESCRIPTION_CHARS: usize = 80;
 
@@ -76,7 +75,7 @@ pub(super) struct StopArgs {
     #[command(flatten)]
     data: DataDir,
     /// How long to wait at most until a connected keeper and the bucket have this node's answers,
-    /// and a lasting member has its retractions. `0s` does not wait for them [default: 1m].
+    /// and a lasting member has its retractions. `0s` stops at once [default: 1m].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
 }
@@ -188,7 +187,7 @@ async fn connect_or_spawn(directory: &Path) -> Result<Client, Failure> {
     let mut restarts = 0;
     let mut observer_polls = OBSERVER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
     loop {
-        let mut outdated = match Client::connect(directory).await {
+        let outdated = match Client::connect(directory).await {
             Ok(client) if spawned.is_some() => {
                 // If the node is being replaced already, the caller's request finds that out.
                 drop(wait_for_peer_log(&client).await);
@@ -219,11 +218,10 @@ async fn connect_or_spawn(directory: &Path) -> Result<Client, Failure> {
             start_lock = None;
         } else if let Some(start_lock) = start_lock.take() {
             // A foreground node refuses to stop, and is used as it is.
-            // The connection is closed first, since the node may have room for only one.
-            if outdated.take().is_some()
+            if let Some(client) = outdated
                 && let Ok(false) = stop_node(directory).await
             {
-                return Ok(Client::connect(directory).await?);
+                return Ok(client?);
             }
             spawned =
                 Some(spawn(directory, start_lock).map_err(|it| cannot_start(directory, &it))?);
@@ -279,9 +277,6 @@ struct LaunchInfo {
     built: u64,
     /// The number of seccomp filters. A node inherits them from the command that starts it.
     filters: u32,
-    /// Its limits on resources, which a node inherits too; see [`room`].
-    #[serde(default)]
-    room: [u64; 5],
 }
 
 impl LaunchInfo {
@@ -295,11 +290,7 @@ impl LaunchInfo {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let filters = status.lines().find_map(|line| line.strip_prefix("Seccomp_filters:"));
         let filters = filters.and_then(|filters| filters.trim().parse().ok());
-        Self {
-            built: built.unwrap_or_default(),
-            filters: filters.unwrap_or_default(),
-            room: room(),
-        }
+        Self { built: built.unwrap_or_default(), filters: filters.unwrap_or_default() }
     }
 
     /// What the node on this directory wrote when it started. `None` for a foreground node.
@@ -309,41 +300,13 @@ impl LaunchInfo {
     }
 }
 
-/// The limits of this process, each capped at what is enough for any node. Shells differ above
-/// that, which is no reason to replace one.
-#[cfg(unix)]
-fn room() -> [u64; 5] {
-    use rustix::process::{Resource, getrlimit};
-    let enough = [
-        (Resource::Fsize, u64::MAX),
-        (Resource::Data, u64::MAX),
-        (Resource::As, u64::MAX),
-        (Resource::Nofile, 1024),
-        (Resource::Stack, 4 << 20),
-    ];
-    enough.map(|(resource, enough)| getrlimit(resource).current.unwrap_or(enough).min(enough))
-}
-
-#[cfg(not(unix))]
-fn room() -> [u64; 5] {
-    [0; 5]
-}
-
-/// The name of a resource limit of this process under which a node may fail to record an answer.
-pub(super) fn tight_limit() -> Option<&'static str> {
-    #[cfg(unix)]
-    return crate::commands::tight_limit();
-    #[cfg(not(unix))]
-    None
-}
-
-/// Whether a command should replace the running node: if it has fewer seccomp filters, else if it
-/// is a newer build, else if it has higher limits. Otherwise one agent's sandbox would restrict all
-/// users of the node.
+/// Whether a command should replace the running node: if it has fewer seccomp filters, or as many
+/// and is a newer build. Otherwise one agent's sandbox would restrict all users of the node.
 fn should_replace(node: Option<LaunchInfo>, command: LaunchInfo) -> bool {
     // A total order, so that two commands cannot keep replacing each other's node.
-    let rank = |it: LaunchInfo| (Reverse(it.filters), it.built, it.room);
-    node.is_some_and(|node| rank(node) < rank(command))
+    node.is_some_and(|node| {
+        (Reverse(node.filters), node.built) < (Reverse(command.filters), command.built)
+    })
 }
 
 /// Keeps other commands from starting a node on this directory until the result is dropped. `None`
@@ -490,7 +453,7 @@ mod tests {
 
     #[test]
     fn a_node_gives_way_to_a_newer_build_and_to_more_rights() {
-        let info = |built, filters| LaunchInfo { built, filters, room: [1; 5] };
+        let info = |built, filters| LaunchInfo { built, filters };
         let node = Some(info(5, 1));
         for (command, expected) in [
             (info(5, 1), false),
@@ -504,17 +467,5 @@ mod tests {
             assert_eq!(should_replace(node, command), expected, "{command:?}");
         }
         assert!(!should_replace(None, info(6, 0)), "somebody started it by hand");
-    }
-
-    #[test]
-    fn higher_limits_decide_only_between_equal_builds() {
-        let limited = LaunchInfo { built: 6, filters: 0, room: [9, 9, 1, 9, 9] };
-        let free = LaunchInfo { room: [9; 5], ..limited };
-        assert!(should_replace(Some(limited), free));
-        assert!(!should_replace(Some(free), limited));
-        assert!(should_replace(Some(LaunchInfo { built: 5, ..free }), limited));
-        // As 0.1.0 writes it.
-        let released = serde_json::from_str(r#"{"built":5,"filters":0}"#).unwrap();
-        assert!(should_replace(Some(released), limited));
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::num::NonZero;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::json;
@@ -62,16 +62,6 @@ impl Commands {
     }
 }
 
-/// Runs a job on a thread that only waits. tokio's threads have large stacks, and it panics if a
-/// limit on memory allows none.
-async fn output_of(mut command: Command) -> std::io::Result<Output> {
-    const STACK_BYTES: usize = 128 << 10;
-    let (sender, output) = tokio::sync::oneshot::channel();
-    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-    thread.spawn(move || drop(sender.send(command.output())))?;
-    output.await.map_err(std::io::Error::other)?
-}
-
 /// What the process of a job does.
 pub(super) fn run_job(args: &run::Args, job: &JobArgs) -> Result<u8, Failure> {
     // The job ends with `evalmesh map`, also if only that gets the signal.
@@ -103,8 +93,10 @@ impl Runner for Commands {
         // An input that is the command itself must not be taken for an option.
         command.args(after.last().is_none_or(|last| last != "--").then_some("--"));
         command.args(self.words.iter().map(|word| fill(word, input))).stdin(Stdio::null());
-        let output = output_of(command).await;
+        // The runtime waits for these threads, so running jobs finish when the map ends early.
+        let output = tokio::task::spawn_blocking(move || command.output()).await;
         self.ended.fetch_add(1, Ordering::Relaxed);
+        let output = output.unwrap_or_else(|error| Err(error.into()));
         let output = output.map_err(cannot_start)?;
         Ok(match job.take_report() {
             Some(Skipped::PutOff) => None,
