@@ -65,8 +65,9 @@ const INHERITED_ENV_PREFIXES: [&str; 13] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout of [`wait_for_peer_log`].
 const PEER_LOG_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a command starts a node again that was stopped before the command reached it.
-const MAX_RESTARTS: u32 = 3;
+/// How often a command starts a node again that was stopped before the command reached it, or that
+/// has ended under a [`tight_limit`].
+pub(super) const MAX_RESTARTS: u32 = 3;
 /// How much of the command line of a client `evalmesh stop` shows.
 const MAX_DESCRIPTION_CHARS: usize = 80;
 
@@ -75,7 +76,7 @@ pub(super) struct StopArgs {
     #[command(flatten)]
     data: DataDir,
     /// How long to wait at most until a connected keeper and the bucket have this node's answers,
-    /// and a lasting member has its retractions. `0s` stops at once [default: 1m].
+    /// and a lasting member has its retractions. `0s` does not wait for them [default: 1m].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
 }
@@ -187,7 +188,7 @@ async fn connect_or_spawn(directory: &Path) -> Result<Client, Failure> {
     let mut restarts = 0;
     let mut observer_polls = OBSERVER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
     loop {
-        let outdated = match Client::connect(directory).await {
+        let mut outdated = match Client::connect(directory).await {
             Ok(client) if spawned.is_some() => {
                 // If the node is being replaced already, the caller's request finds that out.
                 drop(wait_for_peer_log(&client).await);
@@ -218,10 +219,11 @@ async fn connect_or_spawn(directory: &Path) -> Result<Client, Failure> {
             start_lock = None;
         } else if let Some(start_lock) = start_lock.take() {
             // A foreground node refuses to stop, and is used as it is.
-            if let Some(client) = outdated
+            // The connection is closed first, since the node may have room for only one.
+            if outdated.take().is_some()
                 && let Ok(false) = stop_node(directory).await
             {
-                return Ok(client?);
+                return Ok(Client::connect(directory).await?);
             }
             spawned =
                 Some(spawn(directory, start_lock).map_err(|it| cannot_start(directory, &it))?);
@@ -298,6 +300,14 @@ impl LaunchInfo {
         let saved = std::fs::read(directory.join(LAUNCH_INFO_FILE)).ok()?;
         serde_json::from_slice(&saved).ok()
     }
+}
+
+/// The name of a resource limit of this process under which a node may not survive.
+pub(super) fn tight_limit() -> Option<&'static str> {
+    #[cfg(unix)]
+    return crate::commands::tight_limit();
+    #[cfg(not(unix))]
+    None
 }
 
 /// Whether a command should replace the running node: if it has fewer seccomp filters, or as many

@@ -224,7 +224,10 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         let host = match store.connect().await {
             Ok(host) => host,
             Err(error) if must_not_run => return Err(error),
-            Err(error) => return uncached(error.into(), is_news(&data_dir, UNREACHABLE_MARKER)),
+            Err(error) => {
+                let is_news = is_news(&data_dir, UNREACHABLE_MARKER);
+                return uncached(error.into(), is_news || question.is_fresh);
+            }
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
         let host = options.host(&host, invocation.accept, &store).await?;
@@ -254,9 +257,11 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             // Not a success, should the report get lost.
             Err(RunError::PutOff) if tell_map(Skipped::PutOff) => Ok(exit::NO_ANSWER),
             Err(error @ RunError::PutOff) => uncached(error.into(), false),
-            Err(
-                error @ (RunError::Node(_) | RunError::Unobservable(_) | RunError::NoThread(_)),
-            ) if !must_not_run => uncached(error.into(), false),
+            // Always said, since a failure of this run leaves an earlier pass in force.
+            Err(error @ RunError::Node(_)) if !must_not_run => uncached(error.into(), true),
+            Err(error @ (RunError::Unobservable(_) | RunError::NoThread(_))) if !must_not_run => {
+                uncached(error.into(), false)
+            }
             Err(RunError::Missing) => {
                 let reasons = explain::explain(&host, &data_dir, &question).await?.join(", ");
                 Err(Failure::new(exit::NOT_HELD, reasons, "run it without --cached-only"))
@@ -373,6 +378,15 @@ fn report(
     let is_verbose = verbosity > Verbosity::Quiet;
     if let Some(doubt @ Doubt::OtherCheckout(_)) = &outcome.doubt {
         note!("evalmesh: warning: {}", one_line(&doubt.to_string()));
+    }
+    if let Provenance::Ran(Err(Unrecordable::Node(why))) = &outcome.provenance
+        && outcome.status != 0
+    {
+        note!(
+            "evalmesh: warning: this failure may not be recorded: {}. If the command has passed \
+             on the same files, repeat it with --fresh",
+            one_line(why)
+        );
     }
     let is_urgent = matches!(&outcome.provenance, Provenance::Ran(Err(why))
         if why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)));

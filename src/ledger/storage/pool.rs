@@ -25,6 +25,11 @@ fn max_open() -> usize {
     limit.and_then(|limit| usize::try_from(limit / 4).ok()).unwrap_or(MAX_OPEN).min(MAX_OPEN)
 }
 
+fn lacks_descriptors(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    Errno::from_io_error(error) == Some(Errno::MFILE)
+}
+
 /// The files that are open, by the id of their [`PooledFile`].
 #[derive(Debug, Default)]
 pub(super) struct Pool {
@@ -65,7 +70,11 @@ impl PooledFile {
         if let Some(file) = self.pool.open.read().expect(NOT_POISONED).get(&self.id) {
             return Ok(file.clone());
         }
-        let opened = self.options.open(&self.path);
+        let mut opened = self.options.open(&self.path);
+        if opened.as_ref().is_err_and(lacks_descriptors) {
+            self.pool.open.write().expect(NOT_POISONED).clear();
+            opened = self.options.open(&self.path);
+        }
         if let Some(file) = self.pinned.get() {
             // `keep_open` was called meanwhile, so the name may already lead to another file.
             return Ok(file.clone());

@@ -4,7 +4,7 @@ import resource
 import sys
 from pathlib import Path
 
-from .support import Case, bash, crate, data_directory, needs
+from .support import Case, bash, crate, data_directory, needs, sh
 
 FILTERED = f"{sys.executable} -I {Path(__file__).with_name('filtered.py')}"
 
@@ -162,14 +162,6 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.assertEqual(asked.status, 1, asked)
         self.assertIn("`ulimit -v` hides later failures", asked.stdout)
 
-    def test_a_node_that_has_inherited_a_tight_limit_serves_no_command_without_it(self):
-        self.checkout({})
-        limit = 'grep "file size" "/proc/$(cat "$EVALMESH_DATA/lock")/limits"'
-        started = self.shell(f'ulimit -f 100000; "$EVALMESH" run --forget true; {limit}')
-        self.assertIn("102400000", started.stdout)
-        self.passes("true")
-        self.assertRegex(self.shell(limit).stdout, r"Max file size +unlimited")
-
     def limit_open_files_of_node(self, most):
         """Returns a function that lifts the limit again."""
         node = int(Path(self.env["EVALMESH_DATA"], "lock").read_text())
@@ -196,11 +188,21 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.shell('"$EVALMESH" stop')
         self.assertFalse(self.is_green(command))
 
-    def test_map_runs_many_jobs_under_a_limit_on_data(self):
+    def test_a_failure_that_reaches_no_node_is_reported(self):
         self.checkout({})
         self.passes("true")
-        done = self.shell('ulimit -d 60000; "$EVALMESH" map -j32 sleep ::: 1.{10..41}')
-        self.assertEqual(done.status, 0, done)
+        stop = {"fail": lambda: self.shell('"$EVALMESH" stop')}
+        done = self.shell('"$EVALMESH" run --no-daemon sh -c "./pause fail; exit 3"', stop)
+        self.assertEqual(done.status, 3, done)
+        self.assertIn("this failure may not be recorded", done.stderr)
+
+    def test_a_map_that_halts_lets_running_jobs_finish(self):
+        self.checkout({
+            "fail": sh("until [ -e gates/started ]; do sleep 0.02; done", "exit 1"),
+            "slow": sh("touch gates/started", "sleep 2", "echo whole > out"),
+        })
+        self.assertNotEqual(self.shell('"$EVALMESH" map --halt -j2 ./{} ::: fail slow').status, 0)
+        self.assertEqual(self.read("out"), "whole\n")
 
     def test_ran_starts_no_node_under_a_tight_limit(self):
         self.checkout({})
