@@ -108,26 +108,8 @@ struct System;
 
 impl FileRead for System {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
-        let bytes = std::fs::read(path).map_err(failed)?;
-        Ok(str::from_utf8(&bytes).ok().map(|text| unindented(text).into_bytes()).unwrap_or(bytes))
+        std::fs::read(path).map_err(failed)
     }
-}
-
-/// Removes from each section the indentation of its first key. The AWS command line accepts that,
-/// but `reqsign` takes it for a continued line. Tokens and JSON have no sections.
-fn unindented(text: &str) -> String {
-    let mut indent = Some("");
-    let lines = text.split_inclusive('\n').map(|line| {
-        let content = line.trim_start_matches([' ', '\t']);
-        if line.starts_with('[') {
-            indent = None;
-        } else if !content.trim().is_empty() && !content.starts_with(['#', ';']) {
-            let indent = *indent.get_or_insert(&line[..line.len() - content.len()]);
-            return line.strip_prefix(indent).unwrap_or(content);
-        }
-        line
-    });
-    lines.collect()
 }
 
 impl HttpSend for System {
@@ -168,14 +150,6 @@ const CREDENTIAL_REQUEST_TIME: Duration = Duration::from_secs(4);
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn indented_keys_of_a_profile_move_left_with_what_is_nested_in_them() {
-        let indented = "[a]\n# note\n  s3 =\n    x = 1\n  y = 2\n[b]\nz =\n  w = 3";
-        assert_eq!(unindented(indented), "[a]\n# note\ns3 =\n  x = 1\ny = 2\n[b]\nz =\n  w = 3");
-        let json = "{\n  \"a\": [\n    1\n  ]\n}\n";
-        assert_eq!(unindented(json), json);
-    }
 
     #[test]
     fn a_bucket_at_aws_is_a_host_unless_its_name_has_a_dot() {
