@@ -76,7 +76,7 @@ pub(super) struct StopArgs {
     #[command(flatten)]
     data: DataDir,
     /// How long to wait at most until a connected keeper and the bucket have this node's answers,
-    /// and a lasting member has its retractions. `0s` does not wait for them [default: 1m].
+    /// and a lasting member has its retractions. `0s` stops at once [default: 1m].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
 }

@@ -127,6 +127,8 @@ pub(crate) struct Outcome {
     pub(crate) declined: Option<Unreplayable>,
     /// The files that it has written with other contents than the run that it was compared with.
     pub(crate) differing_files: BTreeSet<PathBuf>,
+    /// The error of the node, if the command has failed and an earlier pass may thus have survived.
+    pub(crate) unsaved_failure: Option<String>,
     /// The first error in passing its output on.
     pub(crate) output_error: Option<io::ErrorKind>,
     pub(crate) parts: Tally,
@@ -266,6 +268,7 @@ async fn steps(
         Err(why) => (Reason::Uncacheable, format!("{why}{}", why.hint())),
     };
     debug!(status, is_cached = kept.is_ok(), ?reason, detail = %cache.host.redact(&detail), "ran");
+    let unsaved_failure = unsaved_failure(cache, kept.as_ref().err()).filter(|_| status != 0);
     let provenance = Provenance::Ran(kept.map(drop));
     let outcome = Outcome {
         status,
@@ -275,11 +278,20 @@ async fn steps(
         doubt,
         declined: cache.declined.take(),
         differing_files: std::mem::take(&mut cache.differing_files),
+        unsaved_failure,
         output_error,
         parts,
         tool_variables,
     };
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
+}
+
+/// See [`Outcome::unsaved_failure`]. `error` is what the attempt to record the run has given.
+fn unsaved_failure(cache: &Cache<'_>, error: Option<&Unrecordable>) -> Option<String> {
+    match error {
+        Some(Unrecordable::Node(why)) => Some(why.clone()),
+        _ => cache.unsaved_failure.get().cloned(),
+    }
 }
 
 /// For a run that is not committed. Without the note, their way back is `evalmesh forget ID`.
@@ -321,8 +333,10 @@ async fn commit(
     view::note(cache.question, seen);
     let doubt = answer.doubt.clone().filter(Doubt::forbids_replay).map(Unrecordable::InDoubt);
     let never_replayed = doubt.or(answer.always_runs.take().map(Unrecordable::AlwaysRuns));
-    let committed = cache.commit(answer).await;
-    never_replayed.map_or(committed, Err)
+    match cache.commit(answer).await {
+        Err(Unrecordable::Node(why)) => Err(Unrecordable::Node(why)),
+        committed => never_replayed.map_or(committed, Err),
+    }
 }
 
 /// Keeps the output and the files of a nested `--local` run from the fleet.
@@ -375,10 +389,13 @@ pub(crate) async fn observe_build(
         Some(host) => progress.during(host, question, running).await?,
         None => running.await?,
     };
+    let mut unsaved = None;
     if let Some(mut cache) = cache {
         note_flaky_parts(&cache, &execution).await;
         progress::credit_parts(cache.host, question, execution.parts.saved_in_all()).await;
-        let _ = timeout(RECORD_TIMEOUT, Box::pin(announce_end(&mut cache, &execution))).await;
+        let told = timeout(RECORD_TIMEOUT, Box::pin(announce_end(&mut cache, &execution))).await;
+        let error = told.map_or(Some(Unrecordable::silent_node()), |it| it.err().map(Into::into));
+        unsaved = unsaved_failure(&cache, error.as_ref()).filter(|_| !execution.status.success());
     }
     let Execution { status, took, output_error, answer, parts, tool_variables, .. } = execution;
     let kept = answer.map(drop);
@@ -397,6 +414,7 @@ pub(crate) async fn observe_build(
         provenance,
         doubt: None,
         differing_files: BTreeSet::new(),
+        unsaved_failure: unsaved,
         declined: None,
         output_error,
         parts,

@@ -379,9 +379,7 @@ fn report(
     if let Some(doubt @ Doubt::OtherCheckout(_)) = &outcome.doubt {
         note!("evalmesh: warning: {}", one_line(&doubt.to_string()));
     }
-    if let Provenance::Ran(Err(Unrecordable::Node(why))) = &outcome.provenance
-        && outcome.status != 0
-    {
+    if let Some(why) = &outcome.unsaved_failure {
         note!(
             "evalmesh: warning: this failure may not be recorded: {}. If the command has passed \
              on the same files, repeat it with --fresh",

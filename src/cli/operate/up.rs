@@ -324,7 +324,8 @@ async fn stop(
         if let Some(bucket) = node.bucket() {
             bucket.note_handed_over();
         }
-        tokio::task::spawn_blocking(move || node.shutdown_blocking()).await
+        // On this runtime there is no grace period. Clients would find no other node during one.
+        tokio::task::spawn_blocking(move || node.shutdown()).await
     };
     // Stopping at once is safe: what was acknowledged is on disk.
     tokio::select! {

@@ -141,6 +141,8 @@ pub(crate) struct Cache<'a> {
     pub(crate) is_verifying: bool,
     /// The files that the committed run has written with other contents than an earlier one.
     pub(crate) differing_files: BTreeSet<PathBuf>,
+    /// Why the node has not taken the statement that the run has failed.
+    pub(crate) unsaved_failure: std::sync::OnceLock<String>,
     /// Where the command line is kept for the records of answers.
     pub(crate) copies: ArgumentCopies,
     pub(crate) downloads: Downloads,
@@ -173,6 +175,7 @@ impl<'a> Cache<'a> {
             refuted: Refuted::default(),
             is_verifying: false,
             differing_files: BTreeSet::new(),
+            unsaved_failure: std::sync::OnceLock::new(),
             copies: host.argument_copies(),
             downloads: Downloads::default(),
             bucket: BucketIndex::NoBucket,

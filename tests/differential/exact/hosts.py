@@ -189,12 +189,15 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.assertFalse(self.is_green(command))
 
     def test_a_failure_that_reaches_no_node_is_reported(self):
-        self.checkout({})
-        self.passes("true")
         stop = {"fail": lambda: self.shell('"$EVALMESH" stop')}
-        done = self.shell('"$EVALMESH" run --no-daemon sh -c "./pause fail; exit 3"', stop)
-        self.assertEqual(done.status, 3, done)
-        self.assertIn("this failure may not be recorded", done.stderr)
+        # The second has a reason of its own not to be cached.
+        for name, step in [("plain", "true"), ("network", ": 2>&- </dev/tcp/127.0.0.1/9")]:
+            with self.subTest(name):
+                self.checkout({"job": bash("./pause fail", f"({step})", "exit 3")}, name)
+                self.passes("true")
+                done = self.shell('"$EVALMESH" run --no-daemon ./job', stop)
+                self.assertEqual(done.status, 3, done)
+                self.assertIn("this failure may not be recorded", done.stderr)
 
     def test_a_map_that_halts_lets_running_jobs_finish(self):
         self.checkout({

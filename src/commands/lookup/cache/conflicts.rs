@@ -259,6 +259,7 @@ impl Cache<'_> {
         // On a full disk the statement holds nonetheless, and the run may yet refute a pass.
         if let Err(error) = Box::pin(announce).await {
             tracing::debug!(%error, "a failure is not saved");
+            self.unsaved_failure.get_or_init(|| error.to_string());
         }
     }
 
