@@ -385,6 +385,9 @@ fn report(
              on the same files, repeat it with --fresh",
             one_line(why)
         );
+    } else if let Some(Unrecordable::Node(why)) = &outcome.parts.lost {
+        // A script may go on after a step has failed, and end with 0.
+        note!("evalmesh: warning: failures within this run may not be recorded: {}", one_line(why));
     }
     let is_urgent = matches!(&outcome.provenance, Provenance::Ran(Err(why))
         if why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)));

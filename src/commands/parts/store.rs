@@ -187,6 +187,7 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
         Ending::Answered(answer) => {
             done.not_kept = Box::pin(cache.commit(*answer)).await.err();
             done.is_flaky = done.not_kept == Some(Unrecordable::Flaky);
+            done.not_kept = cache.unsaved_failure.take().map(Unrecordable::Node).or(done.not_kept);
             done.part = cache.part;
             done.differing_files = cache.differing_files;
         }
@@ -206,6 +207,7 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
                 None if reason.is_due_to_caller() && reason != Unrecordable::Signal => {}
                 None => cache.announce_unrecorded_failure(read, &reason).await,
             }
+            done.not_kept = cache.unsaved_failure.take().map(Unrecordable::Node);
             done.is_flaky = cache.note_unrecorded(status, &reason, inputs.as_ref()).await?;
             if !cache.question.is_compiler() {
                 done.part = Some(cache.as_failed_part().await?);

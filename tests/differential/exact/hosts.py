@@ -199,6 +199,17 @@ with socket.create_server(("127.0.0.1", 0)) as server:
                 self.assertEqual(done.status, 3, done)
                 self.assertIn("this failure may not be recorded", done.stderr)
 
+    def test_the_failure_of_a_step_that_reaches_no_node_is_reported(self):
+        self.checkout({
+            "step": sh("./pause fail", "exit 3"),
+            "job": sh('"$RUNNER" run ./step || true'),
+        })
+        self.passes("true")
+        stop = {"fail": lambda: self.shell('"$EVALMESH" stop')}
+        done = self.shell('RUNNER=$EVALMESH "$EVALMESH" run --no-daemon ./job', stop)
+        self.assertEqual(done.status, 0, done)
+        self.assertIn("failures within this run may not be recorded", done.stderr)
+
     def test_a_map_that_halts_lets_running_jobs_finish(self):
         self.checkout({
             "fail": sh("until [ -e gates/started ]; do sleep 0.02; done", "exit 1"),
