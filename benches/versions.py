@@ -27,7 +27,7 @@ from pathlib import Path
 INPUTS = 5000
 CARGO_TEST = ["cargo", "test", "--quiet", "--offline"]
 READ_INPUTS = ["sh", "-c", "cat inputs/* | wc -c"]
-HIT_ROUNDS, MISS_ROUNDS = 201, 31
+HIT_ROUNDS, MISS_ROUNDS = 201, 101
 # A file that is younger than two seconds is read again for each hit.
 SETTLE_SECONDS = 3
 BENCH_ROUNDS = 11
@@ -73,6 +73,8 @@ class Version:
 @contextmanager
 def running(binary: Path) -> Iterator[Version]:
     with tempfile.TemporaryDirectory() as work:
+        # How a binary came into the page cache changes the time of a hit by a tenth.
+        binary = Path(shutil.copy(binary, Path(work, "evalmesh")))
         project = Path(work, "project")
         for name in (".git", "src", "inputs"):
             (project / name).mkdir(parents=True)
@@ -133,8 +135,6 @@ def main() -> None:
         for arguments, pattern in bench.items():
             compare_bench(binaries, arguments, pattern)
         return
-    if not all(binary.name.startswith("evalmesh") for binary in binaries):
-        sys.exit("the names of both binaries must begin with `evalmesh`, or they cache no parts")
     with running(binaries[0]) as old, running(binaries[1]) as new:
         print(f"{'CPU, ms':46}{'old':>9}{'new':>9}{'ratio':>7}")
         compare("cargo test", old, new, CARGO_TEST)
