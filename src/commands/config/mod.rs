@@ -2,7 +2,7 @@
 //! `evalmesh.toml`.
 
 pub(super) mod aliases;
-mod built_in;
+pub(super) mod built_in;
 mod mode;
 pub(super) mod part;
 pub(super) mod patterns;

@@ -1,11 +1,61 @@
 //! What makes a program within a command a *part*, which is cached on its own; see `parts`.
 
 use std::ffi::OsString;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::patterns::any_matches;
+use super::profile::Profile;
+
+/// All `[[parts]]` of a profile. Those of a built-in one are parsed on their first use: they are a
+/// third of the text that each command would parse, and a hit needs none of them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PartRules {
+    text: &'static str,
+    parsed: OnceLock<Vec<PartRule>>,
+}
+
+impl PartRules {
+    /// Splits a built-in profile, whose `[[parts]]` come last, into the text before them and them.
+    pub(super) fn split_off(profile: &'static str) -> (&'static str, Self) {
+        let (before, text) = profile.split_at(profile.find("\n[[parts]]").unwrap_or(profile.len()));
+        (before, Self { text, parsed: OnceLock::new() })
+    }
+}
+
+impl Deref for PartRules {
+    type Target = [PartRule];
+
+    fn deref(&self) -> &[PartRule] {
+        self.parsed.get_or_init(|| {
+            let rest: Profile = toml::from_str(self.text).expect("a test parses them");
+            rest.parts.parsed.into_inner().unwrap_or_default()
+        })
+    }
+}
+
+impl PartialEq for PartRules {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for PartRules {}
+
+impl Serialize for PartRules {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (**self).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for PartRules {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self { text: "", parsed: Vec::deserialize(deserializer)?.into() })
+    }
+}
 
 /// A `[[parts]]` section of a profile.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

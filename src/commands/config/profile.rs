@@ -10,16 +10,13 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
-use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use super::built_in::BUILT_IN;
-use super::part::PartRule;
+use super::built_in;
+use super::part::{PartRule, PartRules};
 use super::patterns::any_matches;
 use super::signatures;
-use crate::id::Digest;
-use crate::memo::entry::Key;
 
 /// What is known about one tool. Names and arguments may contain `*`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -123,7 +120,7 @@ pub(crate) struct Profile {
     /// Subcommands that renew the times in git's index before they use it.
     pub(crate) refreshes_index: Vec<String>,
     pub(crate) build: Option<Build>,
-    pub(crate) parts: Vec<PartRule>,
+    pub(crate) parts: PartRules,
 }
 
 /// The invocations of a tool for which one of its profile's promises holds.
@@ -275,7 +272,7 @@ pub(crate) struct Profiles<'a>(pub(crate) &'a [Profile]);
 impl<'a> Profiles<'a> {
     /// All of them. The first one applies to every command.
     pub(crate) fn iter(self) -> impl Iterator<Item = &'a Profile> {
-        PARSED.iter().chain(self.0)
+        built_in::PROFILES.iter().chain(self.0)
     }
 
     /// Whether a profile is one of the project's, and not built in.
@@ -322,8 +319,9 @@ impl<'a> Profiles<'a> {
         program: &Path,
         args: &[String],
     ) -> Option<&'a PartRule> {
-        let as_child = launchers.iter().flat_map(|it| &it.parts).filter(|it| it.is_child(program));
-        let own = own.iter().flat_map(|it| &it.parts).filter(|rule| rule.children.is_empty());
+        let as_child =
+            launchers.iter().flat_map(|it| it.parts.iter()).filter(|it| it.is_child(program));
+        let own = own.iter().flat_map(|it| it.parts.iter()).filter(|rule| rule.children.is_empty());
         as_child.chain(own).find(|rule| rule.allows(args))
     }
 
@@ -509,18 +507,9 @@ pub(crate) fn find_option(patterns: &[String], args: &[String]) -> Option<String
     if patterns.is_empty() { None } else { forms.find(|form| any_matches(patterns, form)) }
 }
 
-/// The hash of the built-in profiles.
-pub(crate) fn digest() -> Digest {
-    BUILT_IN.iter().fold(Key::new("profiles"), Key::with).finish()
-}
-
 fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
-
-static PARSED: LazyLock<Vec<Profile>> = LazyLock::new(|| {
-    BUILT_IN.iter().map(|text| toml::from_str(text).expect("a test parses them")).collect()
-});
 
 #[cfg(test)]
 mod tests {

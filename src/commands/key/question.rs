@@ -22,9 +22,9 @@ use super::streams::Streams;
 use super::variables::{self, JOBSERVER, LAYOUT, SHELL_VARIABLES, UNLISTED_VARIABLES, Variables};
 use super::{software, way};
 use crate::commands::agents;
+use crate::commands::config::built_in;
 use crate::commands::config::part::{Part, PartKind, PartRule, TestFile};
 use crate::commands::config::patterns::{Glob, any_matches};
-use crate::commands::config::profile;
 use crate::commands::config::profile::Profile;
 use crate::commands::config::project::{Project, SettingsError};
 use crate::id::Digest;
@@ -513,7 +513,7 @@ fn set_variable(env: &mut Vec<(OsString, OsString)>, name: &OsStr, value: &OsStr
 
 fn system_key() -> Key {
     let system = [std::env::consts::OS, std::env::consts::ARCH].join(" ");
-    Key::new("command").with(system).with([REVISION]).and(profile::digest())
+    Key::new("command").with(system).with([REVISION]).and(*built_in::DIGEST)
 }
 
 /// Only its second half depends on the variables.

@@ -27,7 +27,7 @@ impl<'a> Parts<'a, '_> {
         let own = self.whole.profiles();
         let name = program.path.to_string_lossy();
         let Some(rule) = Profiles::part_rule(&own, launchers, &program.path, &args) else {
-            let mut rules = own.iter().flat_map(|profile| &profile.parts);
+            let mut rules = own.iter().flat_map(|profile| profile.parts.iter());
             let is_compiler = rules.any(|rule| rule.kind == PartKind::Compiler);
             if self.current > 1 && is_compiler {
                 let line = format!("{name} {}", args.join(" "));

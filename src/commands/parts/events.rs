@@ -23,7 +23,7 @@ impl EventSink for Parts<'_, '_> {
         self.whole.set_current_process(process.parent.unwrap_or(usize::MAX));
         let launchers = self.whole.profiles();
         let runs_tests =
-            launchers.iter().flat_map(|it| &it.parts).any(|it| it.kind == PartKind::Test);
+            launchers.iter().flat_map(|it| it.parts.iter()).any(|it| it.kind == PartKind::Test);
         known.forks = match (&process.program, process.parent) {
             // Any other program may have set an alarm or made a first attempt before its `exec`.
             (Some(_), _) => known.forks.filter(|_| !known.has_program || runs_tests),

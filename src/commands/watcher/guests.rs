@@ -127,7 +127,11 @@ impl Watcher<'_> {
 
     fn starts_tests(&self) -> bool {
         let traits = self.processes.traits();
-        traits.profiles.iter().flat_map(|it| &it.parts).any(|rule| rule.kind == PartKind::Test)
+        traits
+            .profiles
+            .iter()
+            .flat_map(|it| it.parts.iter())
+            .any(|rule| rule.kind == PartKind::Test)
     }
 
     /// Whether a linter or test runner only comes across a path, on a walk from the cache's root.
