@@ -127,8 +127,9 @@ pub(crate) struct Outcome {
     pub(crate) declined: Option<Unreplayable>,
     /// The files that it has written with other contents than the run that it was compared with.
     pub(crate) differing_files: BTreeSet<PathBuf>,
-    /// The error of the node, if the command has failed and an earlier pass may thus have survived.
-    pub(crate) unsaved_failure: Option<String>,
+    /// The error of the node, if the run should have ended an earlier answer: it has failed, or had
+    /// `--fresh`.
+    pub(crate) unsaved_end: Option<String>,
     /// The first error in passing its output on.
     pub(crate) output_error: Option<io::ErrorKind>,
     pub(crate) parts: Tally,
@@ -268,7 +269,7 @@ async fn steps(
         Err(why) => (Reason::Uncacheable, format!("{why}{}", why.hint())),
     };
     debug!(status, is_cached = kept.is_ok(), ?reason, detail = %cache.host.redact(&detail), "ran");
-    let unsaved_failure = unsaved_failure(cache, kept.as_ref().err()).filter(|_| status != 0);
+    let unsaved_end = unsaved_end(cache, kept.as_ref().err(), status == 0);
     let provenance = Provenance::Ran(kept.map(drop));
     let outcome = Outcome {
         status,
@@ -278,7 +279,7 @@ async fn steps(
         doubt,
         declined: cache.declined.take(),
         differing_files: std::mem::take(&mut cache.differing_files),
-        unsaved_failure,
+        unsaved_end,
         output_error,
         parts,
         tool_variables,
@@ -286,9 +287,14 @@ async fn steps(
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
 }
 
-/// See [`Outcome::unsaved_failure`]. `error` is what the attempt to record the run has given.
-fn unsaved_failure(cache: &Cache<'_>, error: Option<&Unrecordable>) -> Option<String> {
+/// See [`Outcome::unsaved_end`]. `error` is what the attempt to record the run has given.
+fn unsaved_end(
+    cache: &Cache<'_>,
+    error: Option<&Unrecordable>,
+    has_passed: bool,
+) -> Option<String> {
     match error {
+        _ if has_passed && !cache.question.is_fresh => None,
         Some(Unrecordable::Node(why)) => Some(why.clone()),
         _ => cache.unsaved_failure.get().cloned(),
     }
@@ -395,7 +401,7 @@ pub(crate) async fn observe_build(
         progress::credit_parts(cache.host, question, execution.parts.saved_in_all()).await;
         let told = timeout(RECORD_TIMEOUT, Box::pin(announce_end(&mut cache, &execution))).await;
         let error = told.map_or(Some(Unrecordable::silent_node()), |it| it.err().map(Into::into));
-        unsaved = unsaved_failure(&cache, error.as_ref()).filter(|_| !execution.status.success());
+        unsaved = unsaved_end(&cache, error.as_ref(), execution.status.success());
     }
     let Execution { status, took, output_error, answer, parts, tool_variables, .. } = execution;
     let kept = answer.map(drop);
@@ -414,7 +420,7 @@ pub(crate) async fn observe_build(
         provenance,
         doubt: None,
         differing_files: BTreeSet::new(),
-        unsaved_failure: unsaved,
+        unsaved_end: unsaved,
         declined: None,
         output_error,
         parts,

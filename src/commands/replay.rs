@@ -226,7 +226,7 @@ async fn replay(
             provenance: Provenance::Replayed { id, bare },
             doubt: manifest.doubt.clone(),
             differing_files: BTreeSet::new(),
-            unsaved_failure: None,
+            unsaved_end: None,
             declined: None,
             output_error: None,
             parts: Tally::default(),

@@ -367,6 +367,26 @@ async fn conclude(
     report(outcome, question, record.as_ref().zip(names.as_ref()), verbosity)
 }
 
+/// Says which earlier answers may still be replayed, since the node has missed the end of the run.
+fn warn_of_lost_node(outcome: &Outcome) {
+    match (&outcome.unsaved_end, &outcome.parts.lost) {
+        (Some(why), _) if outcome.status == 0 => {
+            note!("evalmesh: warning: --fresh may not have replaced the answer: {}", one_line(why));
+        }
+        (Some(why), _) => note!(
+            "evalmesh: warning: this failure may not be recorded: {}. If the command has passed \
+             on the same files, repeat it with --fresh",
+            one_line(why)
+        ),
+        // A script may go on after a step has failed, and end with 0.
+        (None, Some(Unrecordable::Node(why))) => {
+            let why = one_line(why);
+            note!("evalmesh: warning: failures within this run may not be recorded: {why}");
+        }
+        (None, _) => {}
+    }
+}
+
 /// Says what happened, and returns the exit status. What the user has to act on is said even
 /// without `--verbose`.
 fn report(
@@ -379,16 +399,7 @@ fn report(
     if let Some(doubt @ Doubt::OtherCheckout(_)) = &outcome.doubt {
         note!("evalmesh: warning: {}", one_line(&doubt.to_string()));
     }
-    if let Some(why) = &outcome.unsaved_failure {
-        note!(
-            "evalmesh: warning: this failure may not be recorded: {}. If the command has passed \
-             on the same files, repeat it with --fresh",
-            one_line(why)
-        );
-    } else if let Some(Unrecordable::Node(why)) = &outcome.parts.lost {
-        // A script may go on after a step has failed, and end with 0.
-        note!("evalmesh: warning: failures within this run may not be recorded: {}", one_line(why));
-    }
+    warn_of_lost_node(outcome);
     let is_urgent = matches!(&outcome.provenance, Provenance::Ran(Err(why))
         if why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)));
     if let Some(reason) = outcome.declined.as_ref().filter(|_| is_verbose) {

@@ -199,6 +199,14 @@ with socket.create_server(("127.0.0.1", 0)) as server:
                 self.assertEqual(done.status, 3, done)
                 self.assertIn("this failure may not be recorded", done.stderr)
 
+    def test_a_fresh_pass_that_reaches_no_node_is_reported(self):
+        self.checkout({})
+        stop = {"pass": lambda: self.shell('"$EVALMESH" stop')}
+        self.passes("true")
+        done = self.shell('"$EVALMESH" run --no-daemon --fresh ./pause pass', stop)
+        self.assertEqual(done.status, 0, done)
+        self.assertIn("--fresh may not have replaced the answer", done.stderr)
+
     def test_the_failure_of_a_step_that_reaches_no_node_is_reported(self):
         self.checkout({
             "step": sh("./pause fail", "exit 3"),
