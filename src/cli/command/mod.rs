@@ -187,7 +187,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     let is_verbose = verbosity >= if is_nested { Verbosity::Asked } else { Verbosity::Terminal };
     let uncached = |why: Unobserved, is_news: bool| {
         tracing::debug!(%why, "running unobserved");
-        if is_verbose || is_news {
+        // Whoever gives `--fresh` expects the earlier answer to be replaced.
+        if is_verbose || is_news || invocation.policy == Policy::WriteOnly {
             note!("evalmesh: not cached: {}", one_line(&why.to_string()));
         }
         note_withheld(&for_tools.clone().unwrap_or_default());
@@ -224,10 +225,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         let host = match store.connect().await {
             Ok(host) => host,
             Err(error) if must_not_run => return Err(error),
-            Err(error) => {
-                let is_news = is_news(&data_dir, UNREACHABLE_MARKER);
-                return uncached(error.into(), is_news || question.is_fresh);
-            }
+            Err(error) => return uncached(error.into(), is_news(&data_dir, UNREACHABLE_MARKER)),
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
         let host = options.host(&host, invocation.accept, &store).await?;
@@ -369,21 +367,24 @@ async fn conclude(
 
 /// Says which earlier answers may still be replayed, since the node has missed the end of the run.
 fn warn_of_lost_node(outcome: &Outcome) {
-    match (&outcome.unsaved_end, &outcome.parts.lost) {
-        (Some(why), _) if outcome.status == 0 => {
+    let of_parts = match &outcome.parts.lost {
+        Some(Unrecordable::Node(why)) => Some(why),
+        _ => outcome.parts.unsaved_failure.as_ref(),
+    };
+    // A script may go on after a step has failed, and end with 0.
+    if let Some(why) = of_parts {
+        note!("evalmesh: warning: failures within this run may not be recorded: {}", one_line(why));
+    }
+    match &outcome.unsaved_end {
+        Some(why) if outcome.status == 0 => {
             note!("evalmesh: warning: --fresh may not have replaced the answer: {}", one_line(why));
         }
-        (Some(why), _) => note!(
+        Some(why) => note!(
             "evalmesh: warning: this failure may not be recorded: {}. If the command has passed \
-             on the same files, repeat it with --fresh",
+             on the same files, repeat it with `evalmesh run --fresh`",
             one_line(why)
         ),
-        // A script may go on after a step has failed, and end with 0.
-        (None, Some(Unrecordable::Node(why))) => {
-            let why = one_line(why);
-            note!("evalmesh: warning: failures within this run may not be recorded: {why}");
-        }
-        (None, _) => {}
+        None => {}
     }
 }
 
@@ -499,18 +500,29 @@ fn try_to_observe_build(
     let store = Store::find(node, &question.dirs.workspace)?;
     let data_dir = store.dir.clone();
     let question = Arc::new(Question { agents: store.agents.clone(), ..question });
-    let outcome = runtime()?.block_on(async {
+    let mut unreachable = None;
+    let mut outcome = runtime()?.block_on(async {
         let mut parts = None;
         if !options.no_parts {
             match async { options.host(&store.connect().await?, None, &store).await }.await {
-                Ok(host) => parts = options.part_cache(&host, &data_dir, Policy::Normal),
-                Err(error) => tracing::debug!(%error, "the build has no parts"),
+                Ok(host) => {
+                    let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
+                    parts = options.part_cache(&host, &data_dir, Policy::Normal);
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "the build has no parts");
+                    unreachable = Some(Unobserved::from(error).to_string());
+                }
             }
         }
         let _promise = parts.as_ref().and_then(|_| store.promise_to_restart());
         let running = Box::pin(commands::observe_build(&data_dir, &question, parts));
         logging::apart_from_output(running).await
     })?;
+    // Said once, as by `run`: a sandbox may keep every build from the node.
+    if unreachable.is_some() && outcome.status != 0 && is_news(&data_dir, UNREACHABLE_MARKER) {
+        outcome.unsaved_end = unreachable;
+    }
     withheld::note_after(&outcome, &question, &data_dir);
     Ok((outcome, question))
 }

@@ -79,6 +79,8 @@ pub(crate) struct Tally {
     pub(crate) differing_files: BTreeSet<PathBuf>,
     /// Why there were no parts from some moment on.
     pub(crate) lost: Option<Unrecordable>,
+    /// Why the node has not saved the failure of one of them.
+    pub(crate) unsaved_failure: Option<String>,
     /// The counts above leave the test files out.
     pub(crate) files: FileTally,
     /// Their answers.
@@ -198,10 +200,12 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.note_missing_stand_ins();
         self.tally.files = self.finish_test_files();
         self.history.save_cheap_parts(&self.cheap);
-        let Store { used, flaky, mut uncached, differing_files, lost, .. } = self.store;
+        let Store { used, flaky, mut uncached, differing_files, lost, unsaved_failure, .. } =
+            self.store;
         // Only the first few are shown.
         uncached.sort_compact_by_key(|(_, why)| why.is_routine());
-        Tally { uncached, differing_files, lost, used, has_flaky: flaky > 0, ..self.tally }
+        let has_flaky = flaky > 0;
+        Tally { uncached, differing_files, lost, unsaved_failure, used, has_flaky, ..self.tally }
     }
 
     /// Begins to look up the part of the current process. `None` if it is no part after all.

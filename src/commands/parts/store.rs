@@ -68,6 +68,7 @@ struct Commit {
 #[derive(Default)]
 struct Committed {
     not_kept: Option<Unrecordable>,
+    unsaved_failure: Option<String>,
     is_flaky: bool,
     part: Option<UsedPart>,
     differing_files: BTreeSet<PathBuf>,
@@ -79,6 +80,8 @@ pub(super) struct Store {
     runtime: Handle,
     /// How the node has failed. From then on there are no parts.
     pub(super) lost: Option<Unrecordable>,
+    /// Why the node has not saved a failure. Parts go on, so that later failures are signed too.
+    pub(super) unsaved_failure: Option<String>,
     pending: Vec<Commit>,
     /// The parts that were replayed or committed.
     pub(super) used: Vec<UsedPart>,
@@ -101,6 +104,7 @@ impl Store {
             downloads: Downloads::default(),
             runtime: Handle::current(),
             lost: None,
+            unsaved_failure: None,
             pending: Vec::new(),
             used,
             answers_of_files: Vec::new(),
@@ -165,8 +169,9 @@ impl Store {
         for Commit { question, result, .. } in due {
             let result =
                 result.blocking_recv().unwrap_or_else(|_| Err(Unrecordable::silent_node()));
-            let Committed { not_kept, is_flaky, part, differing_files } = result
+            let Committed { not_kept, unsaved_failure, is_flaky, part, differing_files } = result
                 .unwrap_or_else(|why| Committed { not_kept: Some(why), ..Committed::default() });
+            self.unsaved_failure = self.unsaved_failure.take().or(unsaved_failure);
             let answer = question.test_file().and(part.as_ref()).and_then(|it| it.answer);
             self.answers_of_files.extend(answer.map(|it| (question.label(), it)));
             self.used.extend(part);
@@ -187,7 +192,7 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
         Ending::Answered(answer) => {
             done.not_kept = Box::pin(cache.commit(*answer)).await.err();
             done.is_flaky = done.not_kept == Some(Unrecordable::Flaky);
-            done.not_kept = cache.unsaved_failure.take().map(Unrecordable::Node).or(done.not_kept);
+            done.unsaved_failure = cache.unsaved_failure.take();
             done.part = cache.part;
             done.differing_files = cache.differing_files;
         }
@@ -207,7 +212,7 @@ async fn commit(mut cache: Cache<'_>, ending: Ending) -> Result<Committed, EvalE
                 None if reason.is_due_to_caller() && reason != Unrecordable::Signal => {}
                 None => cache.announce_unrecorded_failure(read, &reason).await,
             }
-            done.not_kept = cache.unsaved_failure.take().map(Unrecordable::Node);
+            done.unsaved_failure = cache.unsaved_failure.take();
             done.is_flaky = cache.note_unrecorded(status, &reason, inputs.as_ref()).await?;
             if !cache.question.is_compiler() {
                 done.part = Some(cache.as_failed_part().await?);

@@ -218,6 +218,42 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.assertEqual(done.status, 0, done)
         self.assertIn("failures within this run may not be recorded", done.stderr)
 
+    def test_fresh_says_that_it_is_not_cached(self):
+        self.checkout({})
+        limited = self.shell('ulimit -v 3000000; "$EVALMESH" run --fresh true')
+        self.assertIn("not cached: `ulimit -v`", limited.stderr)
+        nested = self.shell('"$EVALMESH" run --no-parts "$EVALMESH" run --fresh true')
+        self.assertIn("not cached: it is within another run", nested.stderr)
+
+    @needs("make")
+    def test_a_wrapped_build_that_fails_without_a_node_says_so_once(self):
+        self.checkout({"Makefile": "all:\n\tfalse\n"})
+        build = 'eval "$("$EVALMESH" wrap make)" && EVALMESH_NO_DAEMON=1 make'
+        self.assertIn("this failure may not be recorded", self.shell(build).stderr)
+        self.assertNotIn("this failure may not be recorded", self.shell(build).stderr)
+
+    @needs("root", "unshare")
+    def test_on_a_full_disk_each_failed_step_ends_its_pass(self):
+        self.checkout({
+            "first": sh("exit 1"),
+            "second": sh("test ! -e gates/ignored"),
+            "steps": sh('"$RUNNER" run ./first', '"$RUNNER" run ./second'),
+            "gates/job": sh(
+                'cp "$EVALMESH_DATA/config.toml" gates',
+                'mount -t tmpfs -o size=64m,mode=700 data "$EVALMESH_DATA"',
+                'cp gates/config.toml "$EVALMESH_DATA"',
+                """trap '"$RUNNER" stop' EXIT""",
+                '"$RUNNER" run ./second; "$RUNNER" ran ./second; echo "before: $?"',
+                'touch gates/ignored; cat /dev/zero >"$EVALMESH_DATA/filler"',
+                '"$RUNNER" run --fresh ./steps; rm "$EVALMESH_DATA/filler"',
+                '"$RUNNER" ran ./second; echo "after: $?"',
+            ),
+        })
+        done = self.shell("RUNNER=$EVALMESH unshare --mount gates/job")
+        self.assertIn("before: 0", done.stdout, done)
+        self.assertIn("after: 1", done.stdout, done)
+        self.assertIn("may not be recorded", done.stderr)
+
     def test_a_map_that_halts_lets_running_jobs_finish(self):
         self.checkout({
             "fail": sh("until [ -e gates/started ]; do sleep 0.02; done", "exit 1"),
