@@ -55,9 +55,10 @@ class Agent(Machine):
     def is_hit(self, line, **options):
         return "same inputs" in self.agent(f"evalmesh run -v {line}", **options)
 
-    def hook(self, cwd=None, is_repeated=False):
+    def hook(self, cwd=None, is_repeated=False, after="true"):
         event = json.dumps({"cwd": str(cwd or self.first), "stop_hook_active": is_repeated})
-        return self.sh(self.settings["hooks"]["Stop"][0]["hooks"][0]["command"], text=event)
+        command = self.settings["hooks"]["Stop"][0]["hooks"][0]["command"]
+        return self.sh(f"{after}; {command}", text=event)
 
 
 class Cache(Agent):
@@ -216,6 +217,12 @@ class Hook(Agent):
             for _ in range(2):
                 self.agent(CHECK, status=1)
                 self.assertIn(CHECK, self.hook())
+
+    def test_it_does_not_judge_under_a_limit_that_hides_failures(self):
+        self.set_up("--require", CHECK)
+        self.agent(CHECK)
+        self.assertEqual(self.hook(), "")
+        self.assertIn("`ulimit -v` hides later failures", self.hook(after="ulimit -v 3000000"))
 
     def test_it_sees_through_the_placeholders_of_a_sandbox(self):
         self.set_up("--require", CHECK)

@@ -17,7 +17,7 @@ use crate::cli::{Failure, exit, print_text, runtime};
 use crate::client::directory::{Directory, Files};
 use crate::commands::agents::Context;
 use crate::commands::view::View;
-use crate::commands::{Project, Question, explain};
+use crate::commands::{Project, Question, explain, tight_limit};
 
 /// An event includes the agent's last message.
 const MAX_EVENT_BYTES: u64 = 16 << 20;
@@ -70,6 +70,11 @@ fn reminder(args: &Args, cwd: &Path) -> Result<Option<String>, Failure> {
         let hint = "after moving it, run `evalmesh init --agents --require` again";
         return Err(Failure::new(exit::FAILED, "none is known for this repository", hint));
     };
+    // As for `ran`: a failure under such a limit is not recorded.
+    if let Some(limit) = tight_limit() {
+        let message = format!("`{limit}` hides later failures");
+        return Err(Failure::new(exit::FAILED, message, "set the limit within the checks"));
+    }
     let worktree = [cwd, &start].into_iter().find_map(|dir| context.repository.worktree(dir));
     let root: &PathBuf = &worktree.unwrap_or(workspace).iter().chain(&required.dir).collect();
 

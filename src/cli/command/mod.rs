@@ -188,7 +188,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     let uncached = |why: Unobserved, is_news: bool| {
         tracing::debug!(%why, "running unobserved");
         // Whoever gives `--fresh` expects the earlier answer to be replaced.
-        if is_verbose || is_news || invocation.policy == Policy::WriteOnly {
+        if is_verbose || is_news || (invocation.policy == Policy::WriteOnly && !is_nested) {
             note!("evalmesh: not cached: {}", one_line(&why.to_string()));
         }
         note_withheld(&for_tools.clone().unwrap_or_default());

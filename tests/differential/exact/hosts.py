@@ -222,8 +222,9 @@ with socket.create_server(("127.0.0.1", 0)) as server:
         self.checkout({})
         limited = self.shell('ulimit -v 3000000; "$EVALMESH" run --fresh true')
         self.assertIn("not cached: `ulimit -v`", limited.stderr)
+        # There a note would be the output of the outer run.
         nested = self.shell('"$EVALMESH" run --no-parts "$EVALMESH" run --fresh true')
-        self.assertIn("not cached: it is within another run", nested.stderr)
+        self.assertEqual((nested.status, nested.stderr), (0, ""))
 
     @needs("make")
     def test_a_wrapped_build_that_fails_without_a_node_says_so_once(self):
