@@ -37,7 +37,7 @@ fn main() -> io::Result<()> {
             watch(&branch);
         }
         let log = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default()).join("commit");
-        fs::write(&log, commit.map(|commit| format!("- {commit}\n")).unwrap_or_default())?;
+        fs::write(&log, commit.map_or_default(|commit| format!("- {commit}\n")))?;
         log
     };
     println!("cargo::rustc-env=COMMIT_LOG={}", log.display());

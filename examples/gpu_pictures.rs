@@ -187,10 +187,8 @@ fn main() -> ExitCode {
         let folder = Path::new(&folder);
         let hues: Vec<_> = (0..14).map(hue).collect();
         write(&folder.join("automaton.png"), &picture(256, &hues, output(&cells, "picture")));
-        let words = output(&stars, "picture").chunks_exact(4);
-        let pixels: Vec<u8> = words
-            .map(|word| glow(u32::from_le_bytes(word.try_into().expect("four bytes"))))
-            .collect();
+        let (words, _) = output(&stars, "picture").as_chunks();
+        let pixels: Vec<u8> = words.iter().map(|word| glow(u32::from_le_bytes(*word))).collect();
         let night: Vec<_> =
             (0..16_u8).map(|light| [light * 17, light * 16, light * 12 + 20]).collect();
         write(&folder.join("nbody.png"), &picture(192, &night, &pixels));

@@ -2,7 +2,7 @@
 # The command `evalmesh` of the npm package. Runs the binary of this platform's package.
 #
 # It is a shell script because of `exec`: the binary takes over the process, with its signals, file
-# descriptors and exit status. Node 20 could only start a child, and is itself slower than a hit.
+# descriptors and exit status. Starting Node would take longer than a hit.
 
 # A subshell, so that no variable of the caller changes.
 find_binary() (

@@ -13,7 +13,7 @@
 #   monitors  the dashboard in Chromium, and the metrics in Prometheus; both must be on the PATH
 #   binaries  packages the binary for pip, npm and tar, and installs each package
 #   systemd   runs the units of `evalmesh service` under systemd; needs root
-#   systems   type-checks for macOS and Windows; needs micromamba
+#   systems   type-checks for macOS and Windows; needs rustup
 #   parts     sequences of edits in C, C++ and Rust projects: tests/differential/parts.py
 #   files     300 planted faults each for the test files of `node --test` and vitest
 #   agents    Claude Code, Codex and OpenCode from npm, with a stand-in model; needs root
@@ -30,7 +30,7 @@ released=(c804c23 490660e6) # the oldest first
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
 
-forget_build() { rm -rf "$CARGO_TARGET_DIR"/debug/.fingerprint/evalmesh-*; }
+forget_build() { rm -rf "$CARGO_TARGET_DIR"/debug/build/evalmesh/*/fingerprint; }
 
 # The build of tests/run.sh.
 build() { cargo build --locked --all-features --profile test --bins --examples; }
@@ -136,11 +136,10 @@ step_systemd() {
 }
 
 step_systems() {
-    local targets=(aarch64-apple-darwin x86_64-pc-windows-msvc) version=1.96.0 target packages=()
+    local targets=(aarch64-apple-darwin x86_64-pc-windows-msvc) target
     local directory=$CARGO_TARGET_DIR/systems
-    for target in "${targets[@]}"; do packages+=("rust-std-$target=$version"); done
-    [[ -x $directory/rust-$version/bin/cargo ]] || micromamba create --quiet --yes \
-        --prefix "$directory/rust-$version" --channel conda-forge "rust=$version" "${packages[@]}"
+    rustup target add "${targets[@]}"
+    mkdir -p "$directory"
     # Nothing is linked, so the C code of dependencies need not be compiled, and no SDK is needed.
     # Their build scripts only expect an archive. The feature `pure` is that of blake3.
     cat >"$directory/ar" <<'END'
@@ -149,8 +148,8 @@ for word; do case $word in -out:*) : >"${word#-out:}" ;; *.a) : >"$word" ;; esac
 END
     chmod +x "$directory/ar"
     for target in "${targets[@]}"; do
-        PATH=$directory/rust-$version/bin:$PATH TARGET_CC=true TARGET_AR=$directory/ar \
-            CARGO_FEATURE_PURE=1 cargo check --locked --target "$target" --target-dir "$directory"
+        TARGET_CC=true TARGET_AR=$directory/ar CARGO_FEATURE_PURE=1 \
+            cargo check --locked --target "$target" --target-dir "$directory"
     done
 }
 

@@ -86,7 +86,7 @@ impl Value {
             Body::Inline(bytes) => reply.stdout = Some(Payload::Inline(bytes.clone())),
             Body::Chunked(digests) => {
                 let list = ChunkList { len: self.len, digests: digests.clone() };
-                let encoded = postcard::to_stdvec(&list)
+                let encoded = postcard::to_vec(&list)
                     .map_err(|error| EvalError::Failed(error.to_string()))?;
                 reply.files.push(file(CHUNK_LIST_FILE, encoded)?);
             }

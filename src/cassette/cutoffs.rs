@@ -69,10 +69,10 @@ impl Group<'_> {
     pub(super) fn id(self) -> ContentId {
         let (prefix, encoded) = match self {
             Self::Forgotten(call, inputs) => {
-                (prefix_of(call), postcard::to_stdvec(&("forgotten", inputs)))
+                (prefix_of(call), postcard::to_vec(&("forgotten", inputs)))
             }
             Self::Replaced(call, inputs) => {
-                (prefix_of(call), postcard::to_stdvec(&("replaced", inputs)))
+                (prefix_of(call), postcard::to_vec(&("replaced", inputs)))
             }
             Self::UnderWay(call, at) => {
                 let mut id = [0; 32];
@@ -80,7 +80,7 @@ impl Group<'_> {
                 return with_prefix(prefix_of(call), id);
             }
             Self::OffRoute(call, step) => return with_prefix(prefix_of(call), step.to_bytes()),
-            Self::Path(path) => (PATHS, postcard::to_stdvec(&("path", path))),
+            Self::Path(path) => (PATHS, postcard::to_vec(&("path", path))),
         };
         let hash = Digest::of(&encoded.expect("plain values encode into memory"));
         let mut id = *hash.as_bytes();

@@ -231,7 +231,7 @@ impl Cassette {
             }
             ledger.payload_of(&stored, blob).map(Payload::Inline)
         };
-        let payloads = record.blobs().map(read).collect::<Result<SmallVec<[Payload; 2]>, _>>()?;
+        let payloads = record.blobs().map(read).collect::<Result<SmallVec<Payload, 2>, _>>()?;
         Ok(Ok(CachedReply::new(seq, record.into_owned(), payloads)))
     }
 }

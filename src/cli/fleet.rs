@@ -156,7 +156,7 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
         count => format!("{count} peers"),
     };
     let next = if keeps_running { "" } else { "; start this node with `evalmesh up`" };
-    let label = label.map(|label| format!(" with the label {label}")).unwrap_or_default();
+    let label = label.map_or_default(|label| format!(" with the label {label}"));
     note!("joined as a {role}{label}, and sees {peers}{next}");
     Ok(exit::OK)
 }

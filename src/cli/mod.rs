@@ -256,7 +256,6 @@ struct DataDir {
 }
 
 /// Runs the command line of this process.
-#[must_use]
 pub fn main() -> ExitCode {
     #[cfg(unix)]
     if let Some(result) = command::stand_in::run_if_redirected() {

@@ -28,7 +28,7 @@ impl Names {
 
     /// As [`Self::saved`]. Empty if there is no data directory.
     pub(super) fn of(data: &DataDir) -> Self {
-        data.resolve().map(|directory| Self::saved(&directory)).unwrap_or_default()
+        data.resolve().map_or_default(|directory| Self::saved(&directory))
     }
 
     /// What a running node knows now. Empty if it is too old to say.
@@ -48,7 +48,7 @@ impl Names {
 
     /// ` (desk)`, to follow an id. Empty if the name is unknown.
     pub(super) fn suffix(&self, node: NodeId) -> String {
-        self.name(node).map(|name| format!(" ({name})")).unwrap_or_default()
+        self.name(node).map_or_default(|name| format!(" ({name})"))
     }
 
     /// `205400b8ae (desk)`.

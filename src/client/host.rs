@@ -192,9 +192,8 @@ impl Host {
         reconnect: Option<Reconnect>,
         connection: Connection,
     ) -> Self {
-        let costly_calls = connection.local().map(Node::costly_calls).unwrap_or_default();
-        let mut tool_definitions =
-            connection.local().map(Node::tool_definitions).unwrap_or_default();
+        let costly_calls = connection.local().map_or_default(Node::costly_calls);
+        let mut tool_definitions = connection.local().map_or_default(Node::tool_definitions);
         if let Some(directory) = &directory {
             tool_definitions = shared_definitions(directory, tool_definitions);
         }
@@ -332,7 +331,7 @@ impl Host {
         match &self.inner.directory {
             Some(directory) => ArgumentCopies::in_directory(directory),
             // Only commands have a host with neither.
-            None => self.connection().local().map(Node::argument_copies).unwrap_or_default(),
+            None => self.connection().local().map_or_default(Node::argument_copies),
         }
     }
 

@@ -457,7 +457,7 @@ pub(crate) async fn forget(
     let mut flaky = None;
     let nested = question.as_nested();
     let mut caches = Box::new([Cache::new(host, question), Cache::new(host, &nested)]);
-    for cache in caches.iter_mut() {
+    for cache in &mut caches {
         let mut found = vec![Box::pin(cache.forget()).await?];
         for mut clean in cache.before_builds() {
             found.push(Box::pin(clean.forget()).await?);
@@ -477,7 +477,7 @@ pub(crate) async fn forget(
         Box::pin(Cache::end_unseen_passes(&caches)).await;
     }
     // After an edit, or if one file is not cached, the command has no answer that names them.
-    for cache in caches.iter() {
+    for cache in &caches {
         all.extend(cache.retract_parts(Notes::read(&history, cache.question).answers()).await?);
     }
     Ok(flaky.unwrap_or(Forgotten::Answers(all)))

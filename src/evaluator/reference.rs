@@ -75,7 +75,7 @@ pub(crate) fn queens(n: u32) -> Vec<u8> {
         let mut free = all_columns & !(columns | left_diagonals | right_diagonals);
         let mut count = 0;
         while free != 0 {
-            let bit = free & free.wrapping_neg();
+            let bit = free.isolate_lowest_one();
             free ^= bit;
             count += count_solutions(
                 all_columns,

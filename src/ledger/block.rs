@@ -346,10 +346,8 @@ impl BlockHeader {
         {
             return None;
         }
-        let epoch_starts = bytes[..self.epoch_count as usize * 4]
-            .chunks_exact(4)
-            .filter_map(|raw| u32_at(raw, 0))
-            .collect();
+        let (epoch_starts, _) = bytes[..self.epoch_count as usize * 4].as_chunks();
+        let epoch_starts = epoch_starts.iter().copied().map(u32::from_le_bytes).collect();
         let pages = &bytes[self.pages().start - BLOCK_HEADER_LEN..];
         Some(MerkleSummary { epoch_starts, pages: hashes(pages) })
     }
@@ -361,9 +359,10 @@ impl BlockHeader {
 
     /// Reads the bytes at [`Self::facts`].
     pub(super) fn read_facts(&self, bytes: &[u8], salt: Salt) -> Option<Vec<Fact>> {
-        let fact = |raw: &[u8]| Some(Fact { question: u64_at(raw, 0)?, answer: u64_at(raw, 8)? });
+        let fact =
+            |raw: &[u8; 16]| Some(Fact { question: u64_at(raw, 0)?, answer: u64_at(raw, 8)? });
         (salt.checksum(bytes) == self.checksums.facts)
-            .then(|| bytes.chunks_exact(16).filter_map(fact).collect())
+            .then(|| bytes.as_chunks().0.iter().filter_map(fact).collect())
     }
 
     /// Reads the bytes at [`Self::leaves`].
@@ -415,7 +414,7 @@ impl BlockHeader {
         if salt.chained(self.checksums.facts).checksum(bytes) != checksum {
             return None;
         }
-        let rows = bytes.chunks_exact(8).filter_map(|row| u64_at(row, 0));
+        let rows = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let in_shard = rows.filter(|row| shard_of(*row) == shard);
         let split =
             |row| (row & !POSITION_MASK, u16::try_from(row & POSITION_MASK).expect("sixteen bits"));
@@ -434,5 +433,5 @@ pub(super) fn stored_bits(fingerprint: u64) -> u64 {
 }
 
 fn hashes(bytes: &[u8]) -> Vec<Hash> {
-    bytes.chunks_exact(32).filter_map(|hash| hash.try_into().ok()).collect()
+    bytes.as_chunks().0.to_vec()
 }

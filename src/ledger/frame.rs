@@ -153,7 +153,7 @@ pub(super) fn encode(
 }
 
 /// Digest and length of each inline payload, and where its bytes are in the frame.
-pub(super) type InlinePayloads = SmallVec<[(BlobRef, Range<usize>); 2]>;
+pub(super) type InlinePayloads = SmallVec<(BlobRef, Range<usize>), 2>;
 
 /// A frame with a valid entry. All ranges are relative to its start.
 #[derive(Debug)]
@@ -192,7 +192,7 @@ impl Frame {
         }
         let mut payloads = InlinePayloads::with_capacity(count);
         let mut cursor = table_end;
-        for row in bytes[body.end..table_end].chunks_exact(TABLE_ROW_LEN) {
+        for row in bytes[body.end..table_end].as_chunks::<TABLE_ROW_LEN>().0 {
             let len = u32_at(row, 32)?;
             let end = cursor + len as usize;
             let blob = BlobRef {

@@ -142,7 +142,6 @@ impl<'a> Inspector<'a> {
     }
 
     /// The first sequence number of each segment.
-    #[must_use]
     pub fn segments(&self) -> impl DoubleEndedIterator<Item = u64> + ExactSizeIterator {
         self.segments.iter().map(|segment| segment.first)
     }

@@ -53,8 +53,7 @@ pub(super) struct EpochPrefix {
 impl LogStart {
     /// A version byte, the postcard encoding, and a CRC-32C of both.
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(self, vec![VERSION])
-            .expect("encoding plain values into memory cannot fail");
+        let mut bytes = crate::canonical::encode(VERSION, self);
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         bytes
     }
@@ -135,6 +134,6 @@ impl State {
         self.runs.splice(..deleted_runs, [Run::lost(segment, &(0..start.first)).into()]);
         self.segments.retain(|segment| segment.first >= start.first);
         self.log_start = start.first;
-        self.retained_leaves = start.epoch.map(|epoch| epoch.tail).unwrap_or_default();
+        self.retained_leaves = start.epoch.map_or_default(|epoch| epoch.tail);
     }
 }

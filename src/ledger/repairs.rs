@@ -39,7 +39,7 @@ pub(super) fn persist_and_merge(storage: &dyn Storage, report: &mut Recovery) ->
     repairs.cut = report.cut.take().or(repairs.cut);
     if is_damaged || repairs != earlier {
         let mut bytes =
-            postcard::to_stdvec(&repairs).expect("encoding plain values into memory cannot fail");
+            postcard::to_vec(&repairs).expect("encoding plain values into memory cannot fail");
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         replace(storage, FILE, &bytes)?;
     }

@@ -48,7 +48,8 @@ pub(crate) fn store_spare(storage: &dyn Storage, retractions: &[Retraction]) -> 
 fn read(storage: &dyn Storage, name: &str) -> Result<Vec<Retraction>, OpenError> {
     let error = |source| OpenError::io(storage.locate(name), source);
     let Some(file) = open_if_exists(storage, name).map_err(error)? else { return Ok(Vec::new()) };
-    Ok(read_all(&*file).map_err(error)?.chunks_exact(ROW_LEN).filter_map(decode).collect())
+    let bytes = read_all(&*file).map_err(error)?;
+    Ok(bytes.as_chunks::<ROW_LEN>().0.iter().filter_map(|row| decode(row)).collect())
 }
 
 /// Adds rows durably, over a torn last one. Returns how many the file then has.

@@ -322,10 +322,7 @@ impl Run {
         if check == LeafCheck::Unverified {
             let bytes = block
                 .read(&(all_leaves.start + start * LEAF_LEN..all_leaves.start + end * LEAF_LEN))?;
-            return Ok(bytes
-                .chunks_exact(LEAF_LEN)
-                .filter_map(|leaf| leaf.try_into().ok())
-                .collect());
+            return Ok(bytes.as_chunks::<LEAF_LEN>().0.to_vec());
         }
         // The last leaves have their own checksum, so they can be verified without the others.
         let tail = block.header.tail();
@@ -375,9 +372,7 @@ impl Run {
         else {
             return Ok(from_rows(&self.rebuild_damaged_index()?.rows));
         };
-        let packed = offsets
-            .chunks_exact(OFFSET_LEN)
-            .map(|bits| u32::from_le_bytes(bits.try_into().expect("four")));
+        let packed = offsets.as_chunks::<OFFSET_LEN>().0.iter().copied().map(u32::from_le_bytes);
         let with_fact = |(bits, fact)| {
             let OffsetAndFlags { effect, announced, .. } = block::unpack_offset(bits);
             EntryFact { announced, effect, fact }

@@ -147,7 +147,7 @@ pub(crate) fn save(path: &Path) -> std::io::Result<()> {
         let all = cache.files.iter().map(|(stamp, hash)| (*stamp, *hash));
         all.take(MAX_SAVED).collect()
     };
-    let bytes = postcard::to_stdvec(&saved).map_err(std::io::Error::other)?;
+    let bytes = postcard::to_vec(&saved).map_err(std::io::Error::other)?;
     // The file is not synced, so it needs a checksum.
     crate::private_files::replace(path, &[&bytes[..], Digest::of(&bytes).as_bytes()].concat())
 }

@@ -68,7 +68,7 @@ impl Dependency {
 
     /// Encodes a dependency list as a reply. Unlike a tool's reply, it has no stdout.
     pub(crate) fn encode_list(dependencies: &[Self]) -> Result<Reply, EvalError> {
-        let bytes = postcard::to_stdvec(dependencies)
+        let bytes = postcard::to_vec(dependencies)
             .map_err(|error| EvalError::Failed(format!("cannot encode dependencies: {error}")))?;
         let data = Payload::Inline(bytes.into());
         let file = crate::reply::OutputFile { path: LIST_FILE.parse()?, executable: false, data };

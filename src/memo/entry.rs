@@ -157,7 +157,7 @@ impl Entry<'_> {
 
 /// A reply whose standard output is this value.
 pub(crate) fn encode(value: &impl Serialize) -> Reply {
-    Reply::ok(postcard::to_stdvec(value).expect("plain values encode into memory"))
+    Reply::ok(postcard::to_vec(value).expect("plain values encode into memory"))
 }
 
 /// The value in a reply from [`encode`]. `None` if the reply has another form.

@@ -85,7 +85,7 @@ mod network {
 
         /// Where this node listens.
         pub(in crate::node) fn local_addrs(&self) -> Vec<SocketAddr> {
-            self.0.as_ref().map(|net| net.local_addrs()).unwrap_or_default()
+            self.0.as_ref().map_or_default(|net| net.local_addrs())
         }
 
         /// Queues a frame for a peer. With `bulk` it may use a second connection, so that a large

@@ -190,6 +190,7 @@ impl Node {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "callers pass the outcome on as it is")]
     async fn send(&self, peer: NodeId, message: StreamMessage) -> Result<(), Outcome> {
         // A peer that has sent an operation understands its outcome, and may be a reader.
         let is_response = matches!(message, StreamMessage::Outcome(..));

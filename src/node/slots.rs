@@ -168,7 +168,7 @@ impl NodeSlots {
         let Some(directory) = &self.directory else { return Ok(()) };
         private_files::create_dir_all(directory)?;
         let stored = SlotFile { registration: version.registration(), number: version.number };
-        let mut bytes = postcard::to_extend(&stored, vec![SLOT_V2]).map_err(io::Error::other)?;
+        let mut bytes = postcard::to_vec(&(SLOT_V2, stored)).map_err(io::Error::other)?;
         let hash = Digest::of(&bytes);
         bytes.extend(hash.as_bytes());
         private_files::replace_durably(&slot_file(directory, &version.name), &bytes)
@@ -190,19 +190,20 @@ fn decode(bytes: &[u8]) -> io::Result<SlotFile> {
     if Digest::of(body).as_bytes() != hash {
         return Err(bad("damaged"));
     }
-    match body.split_first() {
-        Some((&SLOT_V2, stored)) => postcard::from_bytes(stored).map_err(io::Error::other),
-        Some((&SLOT_V1, stored)) => decode_v1(stored).map_err(io::Error::other),
-        _ => Err(bad("of another version")),
-    }
+    let file = match body.split_first() {
+        Some((&SLOT_V2, stored)) => postcard::from_bytes(stored).ok(),
+        Some((&SLOT_V1, stored)) => decode_v1(stored),
+        _ => return Err(bad("of another version")),
+    };
+    file.ok_or_else(|| bad("malformed"))
 }
 
 /// Format 1 has a fuel limit before the other limits. Wasm programs have no fuel, so it is dropped.
-fn decode_v1(stored: &[u8]) -> postcard::Result<SlotFile> {
-    let ((name, kind, code), rest) = postcard::take_from_bytes(stored)?;
-    let (_fuel, rest) = postcard::take_from_bytes::<Option<u64>>(rest)?;
-    let (limits, probe, number) = postcard::from_bytes(rest)?;
-    Ok(SlotFile { registration: Registration { name, kind, code, limits, probe }, number })
+fn decode_v1(stored: &[u8]) -> Option<SlotFile> {
+    let ((name, kind, code), rest) = postcard::take_from_bytes(stored).ok()?;
+    let (_fuel, rest) = postcard::take_from_bytes::<Option<u64>>(rest).ok()?;
+    let (limits, probe, number) = postcard::from_bytes(rest).ok()?;
+    Some(SlotFile { registration: Registration { name, kind, code, limits, probe }, number })
 }
 
 impl From<&Version> for SlotStatus {

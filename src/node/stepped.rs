@@ -101,7 +101,7 @@ impl SteppedNode {
     }
 
     pub(crate) fn take_outgoing(&self) -> Vec<Outgoing> {
-        self.driver.effects.outbox.as_ref().map(RefCell::take).unwrap_or_default()
+        self.driver.effects.outbox.as_ref().map_or_default(RefCell::take)
     }
 
     pub(crate) fn on_connected(&mut self, peer: NodeId, address: SocketAddr) {

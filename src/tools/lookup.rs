@@ -230,7 +230,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 saved: reply.facts.duration.saturating_sub(took),
             },
         };
-        let name = self.checked_identity().map(|it| it.name().into()).unwrap_or_default();
+        let name = self.checked_identity().map_or_default(|it| it.name().into());
         self.host.count(activity::Lookup { kind: Kind::Tool, name, id, took, outcome });
         answered
     }

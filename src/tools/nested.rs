@@ -72,8 +72,7 @@ impl Definition {
         // A session that records everything anew is replayed with other policies.
         let always_runs = outer.reads_cache && !self.reads_cache;
         let flags = (self.is_strict, self.records_without_dependencies, always_runs);
-        postcard::to_stdvec(&(self.id, dir, on_node, flags))
-            .expect("plain values encode into memory")
+        postcard::to_vec(&(self.id, dir, on_node, flags)).expect("plain values encode into memory")
     }
 }
 
@@ -93,7 +92,7 @@ impl Definitions {
     pub(super) fn fingerprint(&self, outer: &Outer<'_>) -> Digest {
         let distinct = self.distinct(outer);
         let copy = (distinct.len() > 1 && !outer.has_tape).then_some(outer.copy);
-        let bytes = postcard::to_stdvec(&(distinct, copy));
+        let bytes = postcard::to_vec(&(distinct, copy));
         tagged(b"definitions", &bytes.expect("plain values encode into memory"))
     }
 }
@@ -172,7 +171,7 @@ impl UsedAnswers {
     }
 
     pub(super) fn add_to(&self, reply: &mut Reply) {
-        let bytes = postcard::to_stdvec(self).expect("plain values encode into memory");
+        let bytes = postcard::to_vec(self).expect("plain values encode into memory");
         let path = NESTED_ANSWERS.parse().expect("a valid path");
         reply.files.push(OutputFile {
             path,
@@ -187,7 +186,7 @@ impl UsedAnswers {
         if self.answers.is_empty() {
             return id;
         }
-        ContentId::of(&postcard::to_stdvec(&(id, self)).expect("plain values encode into memory"))
+        ContentId::of(&postcard::to_vec(&(id, self)).expect("plain values encode into memory"))
     }
 
     /// The same answers as dependencies.

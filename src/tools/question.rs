@@ -102,7 +102,7 @@ impl Question {
         }
         let request = Arc::make_mut(&mut next.request);
         let Code::Opaque { key, .. } = &mut request.program.code else { return Ok(next) };
-        let encoded = postcard::to_stdvec(&(&*key, &added))
+        let encoded = postcard::to_vec(&(&*key, &added))
             .map_err(|error| EvalError::Failed(format!("cannot encode dependencies: {error}")))?;
         *key = Bytes::copy_from_slice(Digest::of(&encoded).as_bytes());
         if added.contains_key(&Dependency::nested()) && request.class.is_memoised() {

@@ -382,7 +382,7 @@ impl Run {
         let (began_at, began_micros) = (self.host.now(), unix_micros());
         let tracked = Arc::<Mutex<Tracked>>::default();
         let began = self.class.is_memoised().then(|| Began::now(&self.host));
-        let running = began.as_ref().map(Began::running).unwrap_or_default();
+        let running = began.as_ref().map_or_default(Began::running);
         let stack = self.callers.clone().push(&self.question, &self.workspace, self.has_claim);
         let ticket = || {
             Ticket::new(&self.question, &self.workspace, self.has_claim, self.not_before, outset)

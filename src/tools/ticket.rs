@@ -71,7 +71,7 @@ mod text {
 
     impl Ticket {
         pub(crate) fn to_text(&self) -> Option<String> {
-            Some(format!("{FORMAT}{}", BASE64_STANDARD.encode(postcard::to_stdvec(self).ok()?)))
+            Some(format!("{FORMAT}{}", BASE64_STANDARD.encode(postcard::to_vec(self).ok()?)))
         }
 
         pub(crate) fn from_text(text: &str) -> Option<Self> {

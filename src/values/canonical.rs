@@ -11,7 +11,8 @@ use serde::de::DeserializeOwned;
 pub(crate) fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256);
     bytes.push(version);
-    postcard::to_extend(value, bytes).expect("encoding plain values into memory cannot fail")
+    postcard::to_extend(value, &mut bytes).expect("encoding plain values into memory cannot fail");
+    bytes
 }
 
 /// Decodes bytes that [`encode`] wrote. `None` if they are anything else. The caller has checked
@@ -22,9 +23,20 @@ pub(crate) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T>
     (encode(*version, &value) == bytes).then_some(value)
 }
 
+/// Why postcard could not decode some bytes. Its own text for too few of them is "Pop".
+pub(crate) fn describe(error: &dyn std::error::Error) -> String {
+    error.source().unwrap_or(error).to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_names_its_cause() {
+        assert_eq!(describe(&postcard::from_bytes::<u32>(&[0x80]).unwrap_err()), "UnexpectedEnd");
+        assert_eq!(describe(&postcard::from_bytes::<bool>(&[2]).unwrap_err()), "BadBool");
+    }
 
     #[test]
     fn only_the_shortest_encoding_is_read() {

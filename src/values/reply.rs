@@ -223,8 +223,8 @@ pub(crate) fn answer_digest<'a>(
 ) -> Digest {
     let mut files: Vec<_> = files.collect();
     files.sort_compact_by_key(|(path, ..)| *path);
-    let bytes = postcard::to_stdvec(&(status, stdout, files))
-        .expect("plain values into memory always encode");
+    let bytes =
+        postcard::to_vec(&(status, stdout, files)).expect("plain values into memory always encode");
     Digest::from_bytes(
         *blake3::Hasher::new_from_context_key(&ANSWER_KEY).update(&bytes).finalize().as_bytes(),
     )

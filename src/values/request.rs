@@ -428,8 +428,9 @@ impl Request {
         // Most requests are shorter, and are encoded without growing the buffer.
         let mut bytes = Vec::with_capacity(256);
         bytes.push(CANONICAL_V1);
-        postcard::to_extend(&canonical, bytes)
-            .map_err(|error| RequestError::Encoding(error.to_string()))
+        postcard::to_extend(&canonical, &mut bytes)
+            .map_err(|error| RequestError::Encoding(error.to_string()))?;
+        Ok(bytes)
     }
 
     /// Rejects NULs, invalid variable names, too much text and too many inputs.

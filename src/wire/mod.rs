@@ -24,6 +24,7 @@ use serde::de::DeserializeOwned;
 )]
 pub(crate) use self::extension::{decode_extended, encode_extension};
 use crate::bao::LEAF;
+use crate::canonical;
 use crate::limits::{
     CHUNK, INLINE_REPLY, MAX_GRANTS, MAX_LINEAGE, MAX_LISTED_PEERS, MAX_LISTEN_ADDRS, MAX_PROOF,
     MAX_RECORD, MAX_ROWS, MAX_SEGMENT_BYTES, MAX_SEGMENTS, MAX_SIBLINGS,
@@ -79,7 +80,7 @@ pub fn encode(message: &Message) -> Result<Bytes, WireError> {
 fn encode_frame(version: u8, message: &impl Serialize) -> Result<Bytes, WireError> {
     let mut frame = Vec::with_capacity(INITIAL_CAPACITY);
     frame.push(version);
-    let frame = postcard::to_extend(message, frame)
+    postcard::to_extend(message, &mut frame)
         .map_err(|error| WireError::Encoding(error.to_string()))?;
     if frame.len() > MAX_FRAME { Err(WireError::TooLarge(frame.len())) } else { Ok(frame.into()) }
 }
@@ -101,8 +102,8 @@ pub fn decode(frame: &[u8]) -> Result<Message, WireError> {
 
 /// Decodes what follows the version byte, which must be exactly one message.
 fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, WireError> {
-    let (message, rest) =
-        postcard::take_from_bytes(body).map_err(|error| WireError::Encoding(error.to_string()))?;
+    let (message, rest) = postcard::take_from_bytes(body)
+        .map_err(|error| WireError::Encoding(canonical::describe(&error)))?;
     if !rest.is_empty() {
         return Err(WireError::Encoding(format!("{} bytes after the message", rest.len())));
     }

@@ -164,7 +164,8 @@ class Parts(unittest.TestCase):
         self.run_in(folder, "cargo fetch").check_returncode()
         line = "CARGO_INCREMENTAL=0 cargo test --offline --no-fail-fast"
         addition = "pub fn edit_%d() {}\n"
-        self.play(files | read(folder, "Cargo.lock"), line, ["target/debug/deps/*"], addition)
+        outputs = ["target/debug/build/*/*/out/*"]
+        self.play(files | read(folder, "Cargo.lock"), line, outputs, addition)
 
     def test_three_of_twenty_test_binaries_run(self):
         folder = self.checkout("suite", files := workspace(20))

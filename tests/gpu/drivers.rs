@@ -104,10 +104,7 @@ pub(crate) fn on(
 }
 
 pub(crate) fn words(bytes: &[u8]) -> Vec<u32> {
-    bytes
-        .chunks_exact(4)
-        .map(|word| u32::from_le_bytes(word.try_into().expect("four bytes")))
-        .collect()
+    bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
 }
 
 pub(crate) fn bytes(words: &[u32]) -> Vec<u8> {

@@ -109,18 +109,16 @@ fn stars() {
             .data
             .bytes()
             .expect("inline");
-        let numbers: Vec<f32> = found
-            .chunks_exact(4)
-            .map(|word| f32::from_le_bytes(word.try_into().expect("four bytes")))
-            .collect();
-        let far = |(found, right): (&[f32], &[f64; 3])| {
+        let numbers: Vec<f32> =
+            found.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect();
+        let far = |(found, right): (&[f32; 4], &[f64; 3])| {
             found
                 .iter()
                 .zip(right)
                 .map(|(found, right)| (f64::from(*found) - right).abs())
                 .fold(0.0, f64::max)
         };
-        let worst = numbers.chunks_exact(4).zip(&places).map(far).fold(0.0, f64::max);
+        let worst = numbers.as_chunks().0.iter().zip(&places).map(far).fold(0.0, f64::max);
         assert!(worst < 1e-3, "{driver:?}: a star is {worst} away from where it should be");
         println!("   {driver:?}: the worst star is {worst:.1e} away");
     }

@@ -154,7 +154,7 @@ fn golden_reply() {
         include_str!("../fixtures/golden/reply-v1.answer").trim()
     );
     assert_eq!(
-        hex(&postcard::to_stdvec(&reply()).expect("encodes")),
+        hex(&postcard::to_vec(&reply()).expect("encodes")),
         include_str!("../fixtures/golden/reply-v1.hex").trim()
     );
 }
@@ -223,9 +223,9 @@ fn the_answer_covers_status_and_outputs_and_nothing_else() {
 #[test]
 fn engines_and_slots_keep_their_positions() {
     for (engine, position) in [(Engine::Wasm, 0), (Engine::Gpu, 1), (Engine::Host, 2)] {
-        assert_eq!(postcard::to_stdvec(&engine).expect("encodes"), [position]);
+        assert_eq!(postcard::to_vec(&engine).expect("encodes"), [position]);
     }
-    assert_eq!(postcard::to_stdvec(&Slot::Stdin).expect("encodes"), [0]);
+    assert_eq!(postcard::to_vec(&Slot::Stdin).expect("encodes"), [0]);
     let stored = Source::Payload(Payload::from(&b"x"[..]));
     assert_eq!(request().input(Slot::Stdin, stored).inputs.len(), 2, "a slot is filled once");
 }

@@ -126,7 +126,7 @@ pub(crate) fn index(bytes: &[u8]) {
 /// Edits of a sound ledger, four bytes each: which file, where (two), and what is put there.
 pub(crate) fn recovery(bytes: &[u8]) {
     let storage = build();
-    for edit in bytes.chunks_exact(4) {
+    for edit in bytes.as_chunks::<4>().0 {
         let file = storage.open(if edit[0] & 1 == 0 { SEGMENT } else { INDEX }).expect("there");
         let len = file.len().expect("there");
         let at = u64::from(u16::from_le_bytes([edit[1], edit[2]])) % len.max(1);

@@ -110,7 +110,7 @@ pub(crate) fn module(bytes: &[u8]) {
     let mut bytes = module.to_bytes();
     let is_edited = kind % 4 == 2;
     if is_edited {
-        for edit in seed.chunks_exact(4).take(2) {
+        for edit in seed.as_chunks::<4>().0.iter().take(2) {
             let at = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % bytes.len();
             bytes[at] ^= edit[2] | 1;
         }

@@ -42,8 +42,7 @@ import { tool } from "evalmesh";
 const double = tool("double", async (call, n) => (console.log("ran"), 2 * n), { pure: true });
 console.log(await double(21), await double(21));
 """
-# Later versions need Node 22.
-VERDACCIO = "verdaccio@6.8.0"
+VERDACCIO = "verdaccio@6.10.4"
 REGISTRY_ADDRESS = ("127.0.0.1", 4873)
 REGISTRY = "http://{}:{}/".format(*REGISTRY_ADDRESS)
 REGISTRY_CONFIG = {

@@ -2,7 +2,7 @@
 
 import { createHash } from "node:crypto";
 import { subscribe } from "node:diagnostics_channel";
-import { ClientRequest } from "node:http";
+import type { ClientRequest } from "node:http";
 
 import { type Address, postTo } from "./node.js";
 import { unwatched } from "./timeouts.js";
@@ -35,16 +35,12 @@ subscribe("undici:request:create", (message) => {
   announce(request.path, (name, value) => request.addHeader(name, value));
 });
 
-// So does `node:http`, which older SDKs use. Node 20 has no channel that is early enough.
-if (process.env.OPENAI_BASE_URL?.includes("/proxy/")) {
-  for (const key of ["write", "end", "flushHeaders"]) {
-    const send = Reflect.get(ClientRequest.prototype, key) as (...args: unknown[]) => unknown;
-    Reflect.set(ClientRequest.prototype, key, function (this: ClientRequest, ...args: unknown[]) {
-      if (!this.headersSent) announce(this.path, (name, value) => this.setHeader(name, value));
-      return send.apply(this, args);
-    });
-  }
-}
+// So does `node:http`, which older SDKs use.
+subscribe("http.client.request.created", (message) => {
+  const { request } = message as { request: ClientRequest };
+  if (request.headersSent) return;
+  announce(request.path, (name, value) => request.setHeader(name, value));
+});
 
 function announce(path: string, addHeader: (name: string, value: string) => void): void {
   if (!PROXY.test(path)) return;

@@ -63,7 +63,7 @@ impl TaskError {
 impl From<tonic::Status> for TaskError {
     fn from(status: tonic::Status) -> Self {
         let cause = root_cause(&status).filter(|cause| !status.message().contains(cause));
-        let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+        let cause = cause.map_or_default(|cause| format!(": {cause}"));
         let text = format!("{}: {}{cause}", status.code(), status.message());
         if is_transient(&status) { Self::Unavailable(text) } else { Self::Refused(text) }
     }

@@ -230,7 +230,7 @@ fn prune(parent: &mut dyn TableLike, path: &[&str]) {
     let Some((name, rest)) = path.split_first() else { return };
     let Some(item) = parent.get_mut(name) else { return };
     let decor = item.as_table().map(Table::decor).or(item.as_value().map(Value::decor));
-    let around = decor.map(|it| [it.prefix(), it.suffix()]).unwrap_or_default();
+    let around = decor.map_or_default(|it| [it.prefix(), it.suffix()]);
     let has_comment =
         around.iter().flatten().any(|it| it.as_str().is_some_and(|it| it.contains('#')));
     let Some(inner) = item.as_table_like_mut() else { return };

@@ -97,7 +97,7 @@ pub(super) fn init(args: &Args) -> Result<u8, Failure> {
     let settings = args.applied_to(dir.settings().unwrap_or_default(), &scope, workspace);
     let setup = scope.setup(&data_dir, &settings)?;
 
-    let changes = scope.plan(&agents, Some(&setup).filter(|_| !args.remove))?;
+    let changes = scope.plan(&agents, (!args.remove).then_some(&setup))?;
     show(&changes)?;
     if args.dry_run {
         note!("Nothing was changed, because of --dry-run.");

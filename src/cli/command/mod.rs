@@ -180,7 +180,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     if is_nested {
         commands::nested::mark_plain(question.as_ref());
     }
-    let withheld = question.as_ref().map(Question::withheld_variables).unwrap_or_default();
+    let withheld = question.as_ref().map_or_default(Question::withheld_variables);
     // Which tools it starts is not known then.
     let for_tools = question.as_ref().map(|it| it.unlisted_among(&it.all_tool_variables()));
     // Within another run, a terminal does not ask for messages: they would be that run's output.

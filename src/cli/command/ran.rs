@@ -131,6 +131,6 @@ fn describe(
         return (is_green, object, line);
     }
     // The answers of other producers have the same id.
-    let option = accept.map(|whose| format!(" --accept {whose}")).unwrap_or_default();
+    let option = accept.map_or_default(|whose| format!(" --accept {whose}"));
     (is_green, object, format!("{line}; its output: evalmesh get {}{option}", verdict.output))
 }

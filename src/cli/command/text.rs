@@ -68,7 +68,7 @@ pub(super) fn parts(tally: &Tally, is_asked: bool) -> Vec<String> {
         declined.iter().map(|(line, why)| format!("part not replayed: `{}`: {why}", short(line)));
     let uncached = uncached.iter().filter(|(_, why)| is_asked || !why.is_routine());
     let uncached = uncached.map(|(line, why)| format!("part not cached: `{}`: {why}", short(line)));
-    let saved = saved.map(|time| format!("; saved {}", format_duration(time))).unwrap_or_default();
+    let saved = saved.map_or_default(|time| format!("; saved {}", format_duration(time)));
     let sum = (ran + cached > 0).then(|| format!("parts: {ran} ran, {cached} cached{saved}"));
     let lost = lost.iter().map(|why| format!("parts: turned off during the run: {why}"));
     declined.take(MAX_NAMED).chain(uncached.take(MAX_NAMED)).chain(lost).chain(sum).collect()

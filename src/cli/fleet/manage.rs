@@ -179,9 +179,9 @@ pub(super) fn list(args: &ListArgs) -> Result<u8, Failure> {
     let mut lines = String::new();
     for OpenInvitation { id, role, member_for, used, uses, expires } in open {
         let role = if role == Role::Reader { "reader" } else { "member" };
-        let admits = member_for.map(|time| format!(" for {}", roughly(time))).unwrap_or_default();
+        let admits = member_for.map_or_default(|time| format!(" for {}", roughly(time)));
         let label = labels.get(&id);
-        let admits = admits + &label.map(|it| format!(", label {it}")).unwrap_or_default();
+        let admits = admits + &label.map_or_default(|it| format!(", label {it}"));
         let left = roughly(Duration::from_micros(expires.saturating_sub(unix_micros())));
         table.add_row([id.short(), format!("{role}{admits}"), format!("{used} of {uses}"), left]);
         let object = json!({

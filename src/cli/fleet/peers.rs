@@ -149,12 +149,12 @@ fn peers_text(peers: &[PeerStatus], absent: &[AbsentNode], names: &Names, roles:
         table.add_row([
             node.short(),
             names.name(node).unwrap_or_default(),
-            address.map(|it| it.to_string()).unwrap_or_default(),
+            address.map_or_default(|it| it.to_string()),
             role,
             roles.get(&node).and_then(|it| it.label.clone()).unwrap_or_default(),
             invited_by.map_or_else(|| "?".to_owned(), |by| names.label(by)),
             machine.and_then(version).unwrap_or_default(),
-            machine.map(last_seen).unwrap_or_default(),
+            machine.map_or_default(last_seen),
             match state {
                 PeerState::Suspect | PeerState::Dead => "not responding".to_owned(),
                 state => state.to_string(),
@@ -224,7 +224,7 @@ pub(crate) fn holders(args: &HoldersArgs) -> Result<u8, Failure> {
                     millis(*answers_in),
                     percent(*hit_ratio),
                     names.name(*node).unwrap_or_default(),
-                    names.machine(*node).map(last_seen).unwrap_or_default(),
+                    names.machine(*node).map_or_default(last_seen),
                 ]);
             }
             format!("{table}\n")

@@ -43,7 +43,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
     let sandboxes = Sandboxes::read(&directory);
-    let row = sandboxes.as_ref().map(Sandboxes::row).unwrap_or_default();
+    let row = sandboxes.as_ref().map_or_default(Sandboxes::row);
     let text = runtime()?.block_on(async {
         let mut notice = tokio::task::JoinSet::new();
         notice.spawn(async {
@@ -155,7 +155,7 @@ fn head(
     });
     rows.extend(copies.map(|copies| ("copies", copies.to_string())));
     rows.extend(bucket.map(|it| ("bucket", bucket::describe(it))));
-    rows.extend(overview.map(activity_rows).unwrap_or_default());
+    rows.extend(overview.map_or_default(activity_rows));
     let line = |(name, value): &(&str, String)| format!("{name:<11}{}\n", one_line(value));
     rows.iter().map(line).collect::<Vec<_>>().concat()
 }
@@ -300,7 +300,7 @@ fn details(status: &Status, commit: &Commit, names: &BTreeMap<NodeId, String>) -
         let round_trip = peer
             .round_trip
             .map_or_else(|| "?".to_owned(), |trip| format!("{:.2} ms", trip.as_secs_f64() * 1e3));
-        let name = names.get(&peer.node).map(|name| format!(" ({name})")).unwrap_or_default();
+        let name = names.get(&peer.node).map_or_default(|name| format!(" ({name})"));
         line(
             "peer",
             format!(

@@ -29,7 +29,7 @@ impl Listing {
             walk.flatten().take(MAX_ENTRIES)
         });
         let versions = entries.filter_map(|entry| {
-            let version = Version::from_metadata(entry.path(), &entry.metadata().ok()?);
+            let version = Version::of(entry.path())?;
             Some((entry.into_path(), version))
         });
         Self(versions.collect())

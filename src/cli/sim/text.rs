@@ -19,7 +19,7 @@ const MAX_LISTED: usize = 10;
 /// The first failed check of a run, with the command that repeats the run.
 fn describe_failure(report: &Report, planted_bug: Option<Mutation>) -> String {
     let first = &report.violations[0];
-    let plant = planted_bug.map(|mutation| format!(" --plant {mutation}")).unwrap_or_default();
+    let plant = planted_bug.map_or_default(|mutation| format!(" --plant {mutation}"));
     format!(
         "{}, seed {}: {}: {} ({} in all)\n    evalmesh sim replay {} --scenario {}{plant}",
         report.scenario,

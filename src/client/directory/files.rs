@@ -84,7 +84,7 @@ impl Files {
         };
         match bytes.split_last_chunk() {
             Some((value, checksum)) if Digest::of(value).as_bytes() == checksum => {
-                postcard::from_bytes(value).map(Some).map_err(io::Error::other)
+                postcard::from_bytes(value).map(Some).map_err(|_| io::ErrorKind::InvalidData.into())
             }
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
@@ -92,7 +92,7 @@ impl Files {
 
     /// Writes a value with a checksum, since a power failure may damage it.
     pub(crate) fn save(&self, name: &str, value: &impl Serialize) -> io::Result<File> {
-        let bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(value).map_err(io::Error::other)?;
         self.replace(name, &[&bytes, Digest::of(&bytes).as_bytes()])
     }
 

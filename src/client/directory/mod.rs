@@ -305,7 +305,7 @@ impl Directory {
     fn charge(&self, bytes: u64) -> io::Result<()> {
         let Access::Inspect { bytes_left } = &self.access else { return Ok(()) };
         let take = |left: u64| left.checked_sub(bytes);
-        match bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) {
+        match bytes_left.try_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             Ok(_) => Ok(()),
             Err(_) => Err(io::ErrorKind::FileTooLarge.into()),
         }

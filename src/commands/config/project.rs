@@ -116,7 +116,7 @@ impl Project {
         if *self == Self::default() {
             return Vec::new();
         }
-        postcard::to_stdvec(self).expect("plain values encode into memory")
+        postcard::to_vec(self).expect("plain values encode into memory")
     }
 }
 

@@ -443,7 +443,7 @@ pub(crate) fn entry_modified(path: &Path) -> Option<SystemTime> {
 
 /// Empty for a time before 1970.
 fn encoded_time(time: SystemTime) -> Vec<u8> {
-    postcard::to_stdvec(&time).unwrap_or_default()
+    postcard::to_vec(&time).unwrap_or_default()
 }
 
 fn of_property(value: &[u8]) -> Digest {
@@ -467,7 +467,7 @@ pub(crate) fn of_entry(path: &Path, entry: &io::Result<fs::Metadata>) -> Digest 
 pub(crate) fn of_stamp(path: &Path) -> Digest {
     match fs::symlink_metadata(path) {
         Ok(metadata) => {
-            let stamp = postcard::to_stdvec(&Stamp::of(&metadata)).unwrap_or_default();
+            let stamp = postcard::to_vec(&Stamp::of(&metadata)).unwrap_or_default();
             Key::new("stamp").with(stamp).finish()
         }
         Err(error) => state::of_failure(&error),

@@ -119,7 +119,7 @@ pub(crate) fn named_way(text: &[u8], file: &Path, dirs: &BaseDirs) -> Vec<u8> {
         })
     };
     let way = way.filter(|way| way.iter().any(|name| is_named(name.as_encoded_bytes())));
-    way.map(|way| way.as_os_str().as_encoded_bytes().to_owned()).unwrap_or_default()
+    way.map_or_default(|way| way.as_os_str().as_encoded_bytes().to_owned())
 }
 
 /// Whether a text has a directory's path other than on the way to something in it.

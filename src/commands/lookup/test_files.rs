@@ -48,7 +48,7 @@ type AllNotes = Vec<(Digest, Notes)>;
 impl Notes {
     pub(crate) fn read(history: &History, command: &Question) -> Self {
         let (all, key): (AllNotes, _) = (history.test_files(), command.key());
-        all.into_iter().find(|(other, _)| *other == key).map(|(_, it)| it).unwrap_or_default()
+        all.into_iter().find(|(other, _)| *other == key).map_or_default(|(_, it)| it)
     }
 
     /// Saves them for the commands with these keys.

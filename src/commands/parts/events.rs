@@ -152,7 +152,7 @@ impl EventSink for Parts<'_, '_> {
                 return Some(Vec::new());
             }
         };
-        postcard::to_stdvec(&order).ok()
+        postcard::to_vec(&order).ok()
     }
 
     fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {

@@ -56,7 +56,7 @@ pub(crate) fn stand_in(
 }
 
 fn ask(command: &Command, message: &Message) -> Option<Vec<u8>> {
-    observe::ask_observer(command, postcard::to_stdvec(message).ok()?)
+    observe::ask_observer(command, postcard::to_vec(message).ok()?)
 }
 
 /// Runs a test runner, and once more if the observer asks for that.

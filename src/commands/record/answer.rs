@@ -334,8 +334,7 @@ impl Manifest {
         data: Vec<u8>,
     ) -> Result<Reply, Unrecordable> {
         // This fails for a time before 1970.
-        let manifest =
-            postcard::to_stdvec(&self).map_err(|it| Unrecordable::Node(it.to_string()))?;
+        let manifest = postcard::to_vec(&self).map_err(|it| Unrecordable::Node(it.to_string()))?;
         let file = |(name, data): (&str, Vec<u8>)| OutputFile {
             path: name.parse().expect("a plain name"),
             executable: false,
@@ -373,19 +372,19 @@ impl Manifest {
 
     /// The same, with the start of its run.
     pub(crate) fn start_and_parts_of(reply: &Reply) -> (Start, Vec<UsedPart>) {
-        Self::with_data(reply).map(|(it, _)| (it.start, it.parts)).unwrap_or_default()
+        Self::with_data(reply).map_or_default(|(it, _)| (it.start, it.parts))
     }
 
     /// See [`Skipping::targets`] and [`OfTools::variables`]. A reply that is not replayable has
     /// them too.
     pub(crate) fn targets_and_variables_of(reply: &Reply) -> (Vec<Target>, Vec<String>) {
         let manifest = Self::with_data(reply).map(|(manifest, _)| manifest);
-        manifest.map(|it| (it.skipping.targets, it.tools.variables)).unwrap_or_default()
+        manifest.map_or_default(|it| (it.skipping.targets, it.tools.variables))
     }
 
     pub(crate) fn set_start(reply: &mut Reply, start: Start) {
         if let Some((manifest, _)) = Self::with_data(reply)
-            && let Ok(bytes) = postcard::to_stdvec(&Self { start, ..manifest })
+            && let Ok(bytes) = postcard::to_vec(&Self { start, ..manifest })
             && let [_, file] = &mut reply.files[..]
         {
             file.data = Payload::Inline(bytes.into());

@@ -203,7 +203,7 @@ impl Watcher<'_> {
         path.ancestors().take_while(move |it| it.parent().is_some_and(is_built))
     }
 
-    /// Whether a path is where the tool has its jobs write, as in `debug/deps` and `doc`.
+    /// Whether a path is where the tool has its jobs write, as in `debug/build` and `doc`.
     pub(super) fn is_work_of_jobs(&self, path: &Path) -> bool {
         let caches = &self.built_caches;
         let is_for_jobs = |dir: &Path| {

@@ -210,7 +210,7 @@ impl Watcher<'_> {
             inputs,
             doubt,
             left,
-            if_failed: failed.map(|it| self.conditions_of_failure(it)).unwrap_or_default(),
+            if_failed: failed.map_or_default(|it| self.conditions_of_failure(it)),
             updates: self.reasons_for_updates(),
             hidden: self.hidden_inputs(&hidden),
             builds_outside_checks: self.builds_outside_checks,

@@ -79,7 +79,7 @@ impl Clues {
         dirs: &BaseDirs,
     ) -> BTreeSet<OsString> {
         let then = self.0.iter().find_map(|run| run.listings.get(&fingerprint));
-        then.map(|then| then ^ &names(listing, dirs)).unwrap_or_default()
+        then.map_or_default(|then| then ^ &names(listing, dirs))
     }
 }
 

@@ -248,7 +248,7 @@ impl History {
         if !path.exists() {
             Self::evict_oldest(dir)?;
         }
-        let bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(value).map_err(io::Error::other)?;
         // The file is not synced, so it needs a checksum.
         private_files::replace(&path, &[&bytes[..], Digest::of(&bytes).as_bytes()].concat())
     }

@@ -24,7 +24,7 @@ const MAX_DRIVERS: usize = 16;
 pub(super) fn manifests(env_var: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
     let paths = |name: &str| -> Vec<PathBuf> {
         let value = env_var(name).filter(|value| !value.is_empty());
-        value.map(|value| std::env::split_paths(&value).collect()).unwrap_or_default()
+        value.map_or_default(|value| std::env::split_paths(&value).collect())
     };
     let mut search_paths = paths(DRIVER_FILES_VAR);
     if search_paths.is_empty() {

@@ -134,7 +134,7 @@ impl GpuProgram {
     pub fn encode(&self) -> Result<Vec<u8>, EvalError> {
         self.check()?;
         let is_suspect = super::suspect::may_be_miscompiled(&self.shader);
-        postcard::to_extend(self, vec![if is_suspect { PROGRAM_V2 } else { PROGRAM_V1 }])
+        postcard::to_vec(&(if is_suspect { PROGRAM_V2 } else { PROGRAM_V1 }, self))
             .map_err(|error| EvalError::Failed(error.to_string()))
     }
 

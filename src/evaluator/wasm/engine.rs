@@ -23,7 +23,7 @@ use crate::id::Digest;
 use crate::request::Class;
 
 /// Recorded with each result as its evaluator. A test compares the version with `Cargo.lock`.
-pub(super) const VERSION: &str = "wasmtime 48.0.8";
+pub(super) const VERSION: &str = "wasmtime 52.0.1";
 
 /// The BLAKE3 domain separation string of [`compatibility_digest`].
 const COMPATIBILITY_CONTEXT: &str = "evalmesh 2026-11-21 wasm engine compatibility v1";

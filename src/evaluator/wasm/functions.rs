@@ -16,7 +16,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use wasmtime::{
     Error, Extern, Func, FuncType, Instance, ModuleExport, Result, Store, Val, ValType,
 };
@@ -152,7 +152,7 @@ pub(super) fn call_with_numbers(
         initialize.call(&mut *store, ())?;
     }
     let function = exported(store, instance, &call.function)?;
-    let mut results: SmallVec<[Val; 2]> = smallvec![Val::I32(0); call.ty.results().len()];
+    let mut results: SmallVec<Val, 2> = call.ty.results().map(|_| Val::I32(0)).collect();
     function.call(store, args, &mut results)?;
     let mut text = String::new();
     for result in &results {

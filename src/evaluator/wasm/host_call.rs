@@ -177,7 +177,7 @@ impl GuestMemory<'_> {
             return Err(Errno::Inval.into());
         }
         let table = self.bytes(ptr, count * 8)?;
-        let iovecs = table.chunks_exact(8).map(|entry| {
+        let iovecs = table.as_chunks::<8>().0.iter().map(|entry| {
             let word =
                 |i: usize| u32::from_le_bytes([entry[i], entry[i + 1], entry[i + 2], entry[i + 3]]);
             IoVec { ptr: word(0), len: word(4) }

@@ -269,7 +269,7 @@ impl Inspector {
                 }
             }
             Payload::CodeSectionStart { size, .. } => self.needs.code += u64::from(*size),
-            Payload::DataSection(data) => self.needs.data += data.range().len() as u64,
+            Payload::DataSection(data) => self.needs.data += data.range().end - data.range().start,
             _ => {}
         }
         Ok(())

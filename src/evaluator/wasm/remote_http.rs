@@ -9,11 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ureq::http::Uri;
-use ureq::tls::TlsConfig;
 
 use super::cache_report::Miss;
 use super::remote_cache::{Fetch, file_name, read_bounded};
-use crate::certificates::root_certificates;
+use crate::certificates;
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::Digest;
 
@@ -69,7 +68,7 @@ impl Https {
         let proxy = if is_loopback { None } else { ureq::Proxy::try_from_env() };
         let config = ureq::Agent::config_builder()
             .proxy(proxy)
-            .tls_config(TlsConfig::builder().root_certs(root_certificates()).build())
+            .tls_config(certificates::client_config())
             .timeout_global(Some(REQUEST_TIMEOUT))
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_resolve(Some(CONNECT_TIMEOUT))
@@ -79,7 +78,7 @@ impl Https {
             .build();
         Ok(Self {
             base: format!("{scheme}://{authority}{}", url.path().trim_end_matches('/')),
-            query: url.query().map(|query| format!("?{query}")).unwrap_or_default(),
+            query: url.query().map_or_default(|query| format!("?{query}")),
             client: config.into(),
             pause: Arc::default(),
         })

@@ -117,7 +117,7 @@ impl Shared {
         let StoreData { wasi, nested, .. } = store.into_data();
         // The result lists the nested requests that it depends on. It needs no trace (a list of
         // the host files that were read), because a wasm program cannot read any.
-        let upstream = nested.map(|nested| nested.upstream).unwrap_or_default();
+        let upstream = nested.map_or_default(|nested| nested.upstream);
         #[cfg_attr(not(feature = "component"), expect(unused_mut, reason = "see below"))]
         let mut written = wasi.map(|wasi| wasi.finish());
         // The files of a component of our world are those that it returns.

@@ -290,7 +290,7 @@ impl Fabric {
         let (sent_at, is_following) = (open_ask.sent_at, open_ask.kind == AskKind::Follow);
         let id = self.flights[&flight_id].question_id;
         step.out.push(Output::CheckAnswer(from, ask, id, evidence, payloads));
-        self.note_response(step.now, from, Some(sent_at).filter(|_| !is_following));
+        self.note_response(step.now, from, (!is_following).then_some(sent_at));
         if !is_following {
             self.scores.note_latency(from, step.now - sent_at);
         }

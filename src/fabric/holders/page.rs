@@ -41,7 +41,7 @@ impl Page {
         entries.sort();
         let max_run = entries.iter().map(|(_, run)| *run).max().unwrap_or(0);
         // At least one bit, or reading the last entry's run could go out of bounds.
-        let run_bits = (u32::BITS - max_run.leading_zeros()).max(1);
+        let run_bits = max_run.bit_width().max(1);
         let bits = (entries.len() + MAX_UNSORTED) * (rem_bits + run_bits) as usize;
         // One additional word, so that reading two words at any entry stays in bounds.
         let words = vec![0; bits.div_ceil(64) + 1].into_boxed_slice();

@@ -249,9 +249,7 @@ fn a_log_goes_on_although_its_oldest_epochs_are_not_named_any_more() {
 
 /// The length of a message's frame: a version byte and its postcard form.
 fn weight(message: &Message) -> usize {
-    1 + postcard::to_extend(message, Vec::new())
-        .expect("plain values into memory always encode")
-        .len()
+    1 + postcard::to_vec(message).expect("plain values into memory always encode").len()
 }
 
 #[test]

@@ -336,7 +336,7 @@ impl Fabric {
     /// Returns the rows for the next heartbeat to a peer, and the version that the peer's response
     /// (`Pong`) will acknowledge. Omits rows that the peer has acknowledged or is known to have.
     pub(super) fn rows_for(&mut self, recipient: NodeId) -> (Vec<Row>, u64) {
-        let link = self.peers.get(&recipient).map(|peer| peer.link).unwrap_or_default();
+        let link = self.peers.get(&recipient).map_or_default(|peer| peer.link);
         if !self.uses_overlay() || !link.is_neighbour() {
             return (Vec::new(), link.acked_version);
         }

@@ -81,7 +81,7 @@ impl Bulletin {
     }
 
     pub(super) fn encode(&self, founder: NodeId, signer: &dyn Signer) -> Bytes {
-        let body = postcard::to_stdvec(self).expect("plain values encode into memory");
+        let body = postcard::to_vec(self).expect("plain values encode into memory");
         [&body[..], signer.sign(&signed_bytes(founder, &body)).as_bytes()].concat().into()
     }
 
@@ -174,7 +174,7 @@ fn sender_of(retraction: &Retraction, writer: NodeId, members: &Members) -> Opti
 }
 
 fn fingerprint(statement: &impl Serialize) -> u64 {
-    let bytes = postcard::to_stdvec(statement).expect("plain values encode into memory");
+    let bytes = postcard::to_vec(statement).expect("plain values encode into memory");
     Digest::of(&bytes).fingerprint()
 }
 

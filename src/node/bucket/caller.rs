@@ -15,7 +15,7 @@ impl Client {
     pub(crate) async fn check_bucket(&self, data_dir: &Path) -> Result<(), StartError> {
         let key = BucketKey::from_environment()?;
         // The check of `accept` deals with a broken file.
-        let wanted = Config::load(data_dir).map(|it| it.bucket().clone()).unwrap_or_default();
+        let wanted = Config::load(data_dir).map_or_default(|it| it.bucket().clone());
         if key.is_none() && wanted.address.is_none() && wanted.founder.is_none() {
             return Ok(());
         }

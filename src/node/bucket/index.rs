@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::canonical;
 use crate::id::{ContentId, Digest};
 use crate::limits::MAX_RECORD;
 use crate::proof::Evidence;
@@ -70,7 +71,7 @@ impl Index {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let body = postcard::to_stdvec(self).expect("plain values encode into memory");
+        let body = postcard::to_vec(self).expect("plain values encode into memory");
         [&body[..], Digest::of(&body).as_bytes()].concat().into()
     }
 
@@ -98,7 +99,7 @@ impl Index {
 }
 
 pub(super) fn encode_answer(evidence: &Evidence, payloads: &[Bytes]) -> io::Result<Vec<u8>> {
-    let evidence = postcard::to_stdvec(evidence).map_err(io::Error::other)?;
+    let evidence = postcard::to_vec(evidence).map_err(io::Error::other)?;
     let mut encoder = zstd::Encoder::new(Vec::new(), COMPRESSION_LEVEL)?;
     encoder.write_all(&(evidence.len() as u64).to_le_bytes())?;
     encoder.write_all(&evidence)?;
@@ -117,7 +118,8 @@ impl<'a> AnswerReader<'a> {
         let mut len = [0; 8];
         reader.0.read_exact(&mut len)?;
         let evidence = reader.read(u64::from_le_bytes(len).min(2 * MAX_RECORD as u64))?;
-        Ok((postcard::from_bytes(&evidence).map_err(io::Error::other)?, reader))
+        let evidence = postcard::from_bytes(&evidence);
+        Ok((evidence.map_err(|error| io::Error::other(canonical::describe(&error)))?, reader))
     }
 
     pub(super) fn payloads(mut self, record: &Record) -> io::Result<Vec<Bytes>> {

@@ -105,7 +105,7 @@ impl BucketKey {
     }
 
     fn text(&self) -> String {
-        let bytes = postcard::to_stdvec(self).expect("plain values encode into memory");
+        let bytes = postcard::to_vec(self).expect("plain values encode into memory");
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }

@@ -12,11 +12,10 @@ use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, S
 use reqsign_crypto_rustcrypto::RustCryptoProvider;
 use ureq::Agent;
 use ureq::http::{Request, Response, request};
-use ureq::tls::TlsConfig;
 
 use super::fault::Fault;
 use super::secrets::Secrets;
-use crate::certificates::root_certificates;
+use crate::certificates;
 use crate::node::block_on;
 use crate::node::bucket_calls::BUCKET_KEY_VAR;
 use crate::node::config::bucket::{BucketSettings, parse_endpoint, parse_region};
@@ -92,7 +91,7 @@ fn url_at_aws(bucket: &str, region: &str) -> String {
 fn agent(is_https: bool) -> Agent {
     let config = Agent::config_builder()
         .proxy(if is_https { ureq::Proxy::try_from_env() } else { None })
-        .tls_config(TlsConfig::builder().root_certs(root_certificates()).build())
+        .tls_config(certificates::client_config())
         .timeout_global(Some(CREDENTIAL_REQUEST_TIME))
         .max_idle_connections(MAX_IDLE_CONNECTIONS)
         .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)

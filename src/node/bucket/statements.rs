@@ -163,7 +163,7 @@ impl Bucket {
         let founder = self.members().founder();
         let listed_at = unix_micros();
         let earlier = self.view();
-        let known = earlier.as_ref().map(|it| it.bulletins.clone()).unwrap_or_default();
+        let known = earlier.as_ref().map_or_default(|it| it.bulletins.clone());
         let mut bulletins = self.download(founder, known).await?;
         if bulletins.0.is_empty() {
             bulletins = self.write_first().await?;

@@ -253,7 +253,7 @@ impl Client {
                 message = running.next() => message?,
                 Ok(outcome) = &mut evaluated, if done.is_none() && !is_sent => {
                     is_sent = true;
-                    let bytes = postcard::to_stdvec::<Result<Evaluated, EvalError>>(&outcome)
+                    let bytes = postcard::to_vec::<Result<Evaluated, EvalError>>(&outcome)
                         .map_err(|error| EvalError::Failed(error.to_string()))?;
                     running.send(&ToNode::Data(bytes.into())).await?;
                     continue;

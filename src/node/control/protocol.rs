@@ -306,7 +306,7 @@ pub(super) fn codec() -> LengthDelimitedCodec {
 
 /// The frame of a message about the call with this number.
 pub(super) fn encode(number: u32, message: &impl Serialize) -> Result<Bytes, EvalError> {
-    let frame = postcard::to_stdvec(&(number, message))
+    let frame = postcard::to_vec(&(number, message))
         .map_err(|error| EvalError::Failed(error.to_string()))?;
     if frame.len() as u64 > MAX_FRAME {
         let (found, bound) = (frame.len() as u64, MAX_FRAME);

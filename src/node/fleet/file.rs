@@ -261,7 +261,7 @@ const SPARE_BYTES: usize = 16 << 10;
 
 fn store(path: &Path, fleet: &Fleet) -> io::Result<()> {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
-    let (bytes, spare) = (encode(fleet).map_err(io::Error::other)?, path.with_extension("spare"));
+    let (bytes, spare) = (encode(fleet)?, path.with_extension("spare"));
     // Otherwise a node with a full disk would forget an expulsion when it restarts.
     let stored = match private_files::replace_durably(path, &bytes) {
         Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
@@ -280,7 +280,7 @@ fn store(path: &Path, fleet: &Fleet) -> io::Result<()> {
     stored
 }
 
-fn encode(fleet: &Fleet) -> postcard::Result<Vec<u8>> {
+fn encode(fleet: &Fleet) -> io::Result<Vec<u8>> {
     let invitations = &fleet.invitations.0;
     let version = if !fleet.labels.is_empty() || invitations.iter().any(|it| it.label.is_some()) {
         3
@@ -289,17 +289,19 @@ fn encode(fleet: &Fleet) -> postcard::Result<Vec<u8>> {
     } else {
         1
     };
-    let mut bytes = postcard::to_extend(fleet, vec![version])?;
+    let mut bytes = vec![version];
+    postcard::to_extend(fleet, &mut bytes).map_err(io::Error::other)?;
     if version >= 2 {
         for invitation in invitations {
-            bytes = postcard::to_extend(&invitation.terms, bytes)?;
+            postcard::to_extend(&invitation.terms, &mut bytes).map_err(io::Error::other)?;
         }
     }
     if version >= 3 {
         for invitation in invitations {
-            bytes = postcard::to_extend(&invitation.label, bytes)?;
+            postcard::to_extend(&invitation.label, &mut bytes).map_err(io::Error::other)?;
         }
-        bytes = postcard::to_extend(&(&fleet.labels, fleet.label_lost_at), bytes)?;
+        postcard::to_extend(&(&fleet.labels, fleet.label_lost_at), &mut bytes)
+            .map_err(io::Error::other)?;
     }
     Ok(bytes)
 }

@@ -101,9 +101,9 @@ pub(crate) fn load(data_dir: &Path) -> Vec<Machine> {
 }
 
 /// The contents of the file.
-pub(crate) fn encode(machines: &[Machine]) -> postcard::Result<Vec<u8>> {
+pub(crate) fn encode(machines: &[Machine]) -> std::io::Result<Vec<u8>> {
     let keepers: Vec<_> = machines.iter().filter(|it| it.is_keeper).map(|it| it.node).collect();
-    postcard::to_extend(&(machines, keepers), vec![VERSION])
+    postcard::to_vec(&(VERSION, machines, keepers)).map_err(std::io::Error::other)
 }
 
 /// The node of a data directory that is in no fleet, and so has no list.
@@ -150,7 +150,7 @@ mod tests {
         let current = vec![Machine { is_keeper: true, ..released[0].clone() }];
         let bytes = encode(&current).unwrap();
         assert_eq!(loaded(&bytes), current);
-        assert_eq!(loaded(&postcard::to_extend(&released, vec![VERSION]).unwrap()), released);
+        assert_eq!(loaded(&postcard::to_vec(&(VERSION, &released)).unwrap()), released);
         assert_eq!(postcard::from_bytes(&bytes[1..]), Ok(released));
     }
 

@@ -205,7 +205,7 @@ impl Node {
     pub(in crate::node) fn prepare_for_label(&self, tenure: Option<Tenure>) -> io::Result<()> {
         let Some(data_dir) = &self.inner.data_dir else { return Ok(()) };
         let dir = data_dir.join(WORKSPACES_DIR);
-        let mut generation = postcard::to_stdvec(&tenure).map_err(io::Error::other)?;
+        let mut generation = postcard::to_vec(&tenure).map_err(io::Error::other)?;
         let present = fs::read(dir.join(GENERATION_FILE));
         if present.map_or(tenure.is_none(), |it| it.starts_with(&generation)) {
             return Ok(());

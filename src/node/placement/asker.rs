@@ -307,7 +307,7 @@ impl Node {
                 Refusal::WorkerUnavailable(format!("the node {} shares no jobs", node.short()))
                     .into()
             }
-            _ => EvalError::peer_absent(&only.map(|node| node.short()).unwrap_or_default()),
+            _ => EvalError::peer_absent(&only.map_or_default(|node| node.short())),
         }
     }
 

@@ -143,7 +143,7 @@ impl Node {
         let is_wanted = running.resolved.request.class.is_memoised()
             && timeline.is_worth_keeping(reply, was_read);
         let (true, Ok(kind)) = (is_wanted, TIMELINE_KIND.parse()) else { return };
-        let Ok(bytes) = postcard::to_stdvec(&timeline) else { return };
+        let Ok(bytes) = postcard::to_vec(&timeline) else { return };
         let metadata = Observation {
             request: timeline_id(id, reply),
             kind,
@@ -163,7 +163,7 @@ impl Node {
 /// wrong timeline could only move the boundaries of chunks, so the output need not be hashed.
 pub(crate) fn timeline_id(id: ContentId, reply: &Reply) -> ContentId {
     let lengths = [&reply.stdout, &reply.stderr].map(|it| it.as_ref().map(Payload::len));
-    let key = postcard::to_stdvec(&(TIMELINE_KIND, id, reply.facts.duration, lengths));
+    let key = postcard::to_vec(&(TIMELINE_KIND, id, reply.facts.duration, lengths));
     // No request is as short as a digest.
     ContentId::of(Digest::of(&key.unwrap_or_default()).as_bytes())
 }

@@ -100,5 +100,5 @@ fn read(file: &mut File) -> Option<Content> {
 }
 
 fn write(file: &File, content: &Content) -> Option<()> {
-    file.write_all_at(&postcard::to_stdvec(content).ok()?, 0).ok()
+    file.write_all_at(&postcard::to_vec(content).ok()?, 0).ok()
 }

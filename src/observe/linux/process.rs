@@ -106,8 +106,8 @@ pub(super) fn status_field(pid: u32, name: &str) -> Option<String> {
 pub(super) fn auxiliary_value(pid: u32, kind: u64) -> Option<u64> {
     let vector = read_proc(pid, "auxv").ok()?;
     let (words, _) = vector.as_chunks::<8>();
-    let entry = words.chunks_exact(2).find(|it| u64::from_ne_bytes(it[0]) == kind)?;
-    Some(u64::from_ne_bytes(entry[1]))
+    let [_, value] = words.as_chunks().0.iter().find(|[it, _]| u64::from_ne_bytes(*it) == kind)?;
+    Some(u64::from_ne_bytes(*value))
 }
 
 /// Facts from the `stat` file of a thread.

@@ -165,7 +165,7 @@ impl Sockets {
 pub(super) fn is_abstract_name_taken(name: &[u8]) -> bool {
     // The table has the name in its last column, with `@` before it and for each zero byte.
     let shown = name.iter().map(|&byte| if byte == 0 { b'@' } else { byte });
-    let line_end: Vec<u8> = b" @".iter().copied().chain(shown).chain([b'\n']).collect();
+    let line_end: Vec<u8> = b" @".iter().copied().chain(shown).chain(*b"\n").collect();
     let table = fs::read("/proc/net/unix").unwrap_or_default();
     table.windows(line_end.len()).any(|window| window == line_end)
 }

@@ -179,7 +179,7 @@ impl ProcessTree {
             let parent_number = parent.and_then(|parent| self.current_number(parent, None, sink));
             sink.on_process(Process { parent: parent_number, program: None, pid });
             let inherited = parent.and_then(|parent| self.members.get(&parent));
-            let handlers = inherited.map(|parent| parent.handlers.inherited()).unwrap_or_default();
+            let handlers = inherited.map_or_default(|parent| parent.handlers.inherited());
             let (number, role) = (self.announced, Role::Ordinary);
             let member = Member { handlers, has_threads: false, role, number, started, exec: None };
             self.members.insert(pid, member);
@@ -205,7 +205,7 @@ impl ProcessTree {
             sink.on_process(Process { parent: Some(member.number), program: Some(program), pid });
             if exec.has_loader && caller == Some(pid) && sink.wants_stand_in() {
                 let program = read_program(pid, exec.path.clone());
-                member.role = program.map(|it| Role::Wanted(Box::new(it))).unwrap_or_default();
+                member.role = program.map_or_default(|it| Role::Wanted(Box::new(it)));
             }
             member.number = self.announced;
             (member.exec, member.handlers, member.has_threads) = (None, Handlers::default(), false);

@@ -80,9 +80,9 @@ impl Session {
     ) -> String {
         let session =
             Self { upstream: upstream.to_owned(), anthropic: upstream.to_owned(), ..self.clone() };
-        let mut bytes = postcard::to_stdvec(&session).expect("the path is UTF-8");
+        let mut bytes = postcard::to_vec(&session).expect("the path is UTF-8");
         if let Some(azure) = &self.azure {
-            bytes.extend(postcard::to_stdvec(azure).expect("any text can be encoded"));
+            bytes.extend(postcard::to_vec(azure).expect("any text can be encoded"));
         }
         let encoded = URL_SAFE_NO_PAD.encode(bytes);
         let token = Purpose::Proxy.token(&secret_for(&encoded, secret));

@@ -14,11 +14,10 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::{request, response};
 use hyper::{Request, StatusCode, Uri};
 use tokio::sync::{mpsc, oneshot};
-use ureq::tls::TlsConfig;
 use ureq::{Agent, SendBody};
 
 use super::refusal::Refusal;
-use crate::certificates::root_certificates;
+use crate::certificates;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_IDLE_CONNECTIONS: usize = 64;
@@ -47,7 +46,7 @@ static THROUGH_PROXY: LazyLock<Agent> = LazyLock::new(|| agent(ureq::Proxy::try_
 fn agent(proxy: Option<ureq::Proxy>) -> Agent {
     let config = Agent::config_builder()
         .proxy(proxy)
-        .tls_config(TlsConfig::builder().root_certs(root_certificates()).build())
+        .tls_config(certificates::client_config())
         .timeout_connect(Some(CONNECT_TIMEOUT))
         .max_idle_connections(MAX_IDLE_CONNECTIONS)
         .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
@@ -72,7 +71,7 @@ pub(super) async fn send(
     upload: Upload,
     timeout: Duration,
 ) -> Result<(response::Parts, Download), Refusal> {
-    let host = head.uri.authority().map(ToString::to_string).unwrap_or_default();
+    let host = head.uri.authority().map_or_default(ToString::to_string);
     remove_hop_by_hop(&mut head.headers);
     head.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     head.version = hyper::Version::HTTP_11;

@@ -269,7 +269,7 @@ pub(super) fn catch_panics() {
         let previous = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
             let Some(process) = simulated::current() else { return previous(panic) };
-            let place = panic.location().map(ToString::to_string).unwrap_or_default();
+            let place = panic.location().map_or_default(ToString::to_string);
             let text = panic.payload_as_str().unwrap_or_default();
             process.fail(&place, format!("panicked at {place}:\n{text}"));
             if std::env::var_os(super::settings::SEED).is_some() {

@@ -66,9 +66,9 @@ pub(super) fn figure(run: &Run, overlay: &str) -> String {
         );
         let _ = write!(svg, "<text x='{at:.0}' y='12'>{second} s</text>");
     }
-    for node in 0..rows {
+    for (node, history) in run.history.nodes.iter().enumerate().take(rows) {
         let row = y(node);
-        let liar = if run.history.nodes[node].honest { "" } else { " liar" };
+        let liar = if history.honest { "" } else { " liar" };
         let _ = write!(svg, "<text x='2' y='{:.0}'>{node}{liar}</text>", row + 4.0);
         let _ = write!(
             svg,

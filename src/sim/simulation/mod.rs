@@ -223,7 +223,7 @@ impl<'a> Simulation<'a> {
         );
         // How fast nodes learned of each other's new log entries.
         let report = Report { news: propagation.summary(), ..report };
-        let sent_frames = sent_frames.map(|sent_frames| sent_frames.0).unwrap_or_default();
+        let sent_frames = sent_frames.map_or_default(|sent_frames| sent_frames.0);
         let (episodes, samples, lag) = (world.episodes, world.samples, world.lag);
         Ok((Run { report, history, episodes, samples, lag, sent_frames }, streams))
     }

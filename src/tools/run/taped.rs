@@ -61,7 +61,7 @@ impl Run {
         let outer = self.identity.as_ref().map(as_outer).transpose()?;
         let recorded_by = outer.iter().map(|it| it.copy).collect();
         let recorded_in = outer.as_ref().and_then(|it| it.process);
-        let choice = outer.as_ref().map(|it| Choice::new(&question.chosen, it)).unwrap_or_default();
+        let choice = outer.as_ref().map_or_default(|it| Choice::new(&question.chosen, it));
         let has_choice =
             outer.is_some_and(|outer| question.tools.values().any(|it| it.is_ambiguous(&outer)));
         let add = move || {

@@ -208,7 +208,7 @@ impl Tape {
 
     /// Learns what has happened under earlier nodes. That is kept while an attempt is under way.
     pub(in crate::tools) fn read_journal(&self) {
-        let events = self.journal.get().map(|it| it.events(&self.path)).unwrap_or_default();
+        let events = self.journal.get().map_or_default(|it| it.events(&self.path));
         // Dates from before the clock was set back would keep new runs off the tape.
         let now = self.next_number();
         for event in events {

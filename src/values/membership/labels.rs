@@ -132,7 +132,7 @@ impl Members {
 
     /// A term that the founder has not ended. A lasting member keeps its grant when it joins again.
     fn new_term(&self, grant: &Grant, number: u32) -> u32 {
-        let start = postcard::to_stdvec(&(self.founder, grant, number));
+        let start = postcard::to_vec(&(self.founder, grant, number));
         let mut hash = Digest::of(&start.expect("plain values encode into memory"));
         loop {
             let term = u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));

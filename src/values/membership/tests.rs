@@ -126,7 +126,7 @@ fn a_grant_holds_for_one_fleet_and_has_golden_bytes() {
     let grant = members.sign(&founder, guest.node(), MEMBER);
     assert!(grant.verify(founder.node(), &Ed25519));
     assert!(!grant.verify(guest.node(), &Ed25519));
-    let bytes = postcard::to_stdvec(&grant).expect("plain data");
+    let bytes = postcard::to_vec(&grant).expect("plain data");
     let (names, rest) = bytes.split_at(64);
     assert_eq!(*names, [*founder.node().as_bytes(), *guest.node().as_bytes()].concat());
     assert_eq!(rest[..7], [1, 1, 1, 145, 54, 147, 102]);

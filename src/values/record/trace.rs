@@ -77,7 +77,7 @@ impl Root {
     /// A hash of those roots that are [inputs](Trace::inputs).
     pub(crate) fn digest_of_inputs(roots: &[Self]) -> Digest {
         let inputs: Vec<_> = roots.iter().filter(|root| root.is_input()).collect();
-        Digest::of(&postcard::to_stdvec(&inputs).expect("plain values encode into memory"))
+        Digest::of(&postcard::to_vec(&inputs).expect("plain values encode into memory"))
     }
 
     fn is_input(&self) -> bool {

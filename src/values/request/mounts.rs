@@ -32,7 +32,7 @@ impl MountTable {
     /// Adds the table to a wasm request.
     pub(crate) fn add_to(&self, mut request: Request) -> Request {
         request.program.abi = request.program.abi.max(FIRST_ABI);
-        let bytes = postcard::to_stdvec(self).expect("plain values into memory always encode");
+        let bytes = postcard::to_vec(self).expect("plain values into memory always encode");
         request.input(Slot::File(reserved_file()), Source::Payload(Payload::Inline(bytes.into())))
     }
 
@@ -65,7 +65,7 @@ pub(crate) struct NameChanges {
 
 impl NameChanges {
     pub(crate) fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("plain values into memory always encode").into()
+        postcard::to_vec(self).expect("plain values into memory always encode").into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {

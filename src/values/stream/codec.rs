@@ -60,7 +60,7 @@ impl Encoder {
             return Err(CodecError::LimitExceeded(Limit::FrameBytes));
         }
         self.order.check(event)?;
-        let body = postcard::to_stdvec(event).expect("plain values encode into memory");
+        let body = postcard::to_vec(event).expect("plain values encode into memory");
         let last = self.frames + body.len().div_ceil(size) as u64 - 1;
         let frame = |(number, part): (u64, &[u8])| {
             let is_last = [u8::from(number == last)];

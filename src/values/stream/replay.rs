@@ -36,7 +36,7 @@ impl Timeline {
 /// Adds the items that a tool has emitted to its reply.
 pub(crate) fn add_items(reply: &mut Reply, items: Vec<(Bytes, Duration)>) {
     fn encode(value: &impl Serialize) -> Payload {
-        postcard::to_stdvec(value).expect("plain values encode into memory").into()
+        postcard::to_vec(value).expect("plain values encode into memory").into()
     }
     if items.is_empty() {
         return;

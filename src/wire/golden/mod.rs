@@ -99,7 +99,7 @@ fn signatures_and_digests_are_those_of_protocol_9() {
     members.merge(node, [grants[0]]);
     let frame = |name, message| line(name, &encode(&message).unwrap());
     let lines = [
-        line("head", &postcard::to_stdvec(&(head, tree.path(1, 3))).unwrap()),
+        line("head", &postcard::to_vec(&(head, tree.path(1, 3))).unwrap()),
         frame("announcement", Message::Announce(announcement.into())),
         frame("manifest", Message::Manifest(manifest.sign(&me).into())),
         frame("grants", Message::Membership(Membership::Grants(grants.into()))),

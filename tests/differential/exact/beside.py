@@ -119,6 +119,6 @@ format!("include_bytes!({path:?})").parse().unwrap() }\n""",
             done = self.passes("cargo build -q --offline")
         # The macro and the build script are compiled once.
         self.assertGreaterEqual(done.cached_parts, 2, done)
-        digest = "sha256sum target/debug/deps/libblob-*.rlib"
+        digest = "sha256sum target/debug/build/blob/*/out/libblob-*.rlib"
         ours = self.prepare(digest)
         self.assertEqual(ours, self.prepare(f"rm -r target; cargo build -q --offline; {digest}"))

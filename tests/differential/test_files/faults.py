@@ -88,7 +88,6 @@ def of_node(it):
                     f"map-{it}/one.js": module(1), f"map-{it}/two.js": module(2)})
     yield edited("configuration", f"Number(process.env.FILE_{it.upper()})", f"{it}.env",
                  lambda value: f"FILE_{it.upper()}={value}\n")
-    # Node 20 has no snapshots of its own.
     yield edited("snapshot", f"JSON.parse(fs.readFileSync('test/{it}.snapshot'))",
                  f"test/{it}.snapshot", str)
 

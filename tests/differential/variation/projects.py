@@ -180,7 +180,7 @@ class Rust(Project):
         # A replay of `cargo build` has to leave `target` as a run does.
         self.caches = [] if self.verb == "build" else ["target"]
         self.sources = {"main": "src/main.rs"}
-        self.overwrite = "for it in target/*/build/*/out/made.txt; do echo other >$it; done"
+        self.overwrite = "for it in target/*/build/*/*/out/made.txt; do echo other >$it; done"
 
     def commands(self, situation, places):
         start = {

@@ -23,10 +23,10 @@ BOOKKEEPING = [
     ".git", ".ninja_log", ".ninja_deps", "Testing/Temporary", "target/.rustc_info.json",
     "target/*/incremental/*",
     # What a killed rustc leaves behind, under random names.
-    "target/*/deps/rmeta??????", "target/*/rustc??????",
+    "target/*/out/rmeta??????", "target/*/rustc??????",
 ]
 # cargo's copy of a dependency file, in the order of a hash map.
-UNORDERED = "target/*/.fingerprint/*/dep-*"
+UNORDERED = "target/*/fingerprint/dep-*"
 
 
 def result(outcome, folder):

@@ -38,7 +38,10 @@ fn turn_on(folder: &Folder) -> Cache {
 
 fn get(cache: &Cache, trusted: &str) -> Result<String, ureq::Error> {
     let roots = RootCerts::new_with_certs(&[Certificate::from_pem(trusted.as_bytes())?]);
-    let tls = TlsConfig::builder().root_certs(roots).build();
+    #[expect(deprecated, reason = "the ciphers that evalmesh is built with")]
+    let ciphers = rustls::crypto::ring::default_provider().into();
+    let tls = TlsConfig::builder().root_certs(roots).unversioned_rustls_crypto_provider(ciphers);
+    let tls = tls.build();
     let agent = ureq::Agent::config_builder().proxy(None).tls_config(tls).build().new_agent();
     let request = agent.get(format!("https://{HOST}:{}/key", cache.port));
     let request = request.header("authorization", format!("Bearer {}", cache.token));

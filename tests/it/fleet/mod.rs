@@ -321,8 +321,8 @@ fn a_stranger_cannot_keep_nodes_from_each_other() {
 fn restarted_nodes_remember_whom_they_knew() {
     let Some(mut fleet) = in_namespaces(3, FoundBy::Configuration) else { return };
     // Nodes 1 and 2 were given the address of node 0, and learned each other's from it.
-    for node in 0..3 {
-        fleet.nodes[node].stop();
+    for node in &mut fleet.nodes[..3] {
+        node.stop();
     }
     for node in 1..3 {
         fleet.restart_alone(node);

@@ -118,7 +118,7 @@ async fn a_tree_comes_in_pages_that_clients_accept() {
     let pages = client.tree(small.clone()).await;
     assert_eq!(shape(&pages), [(2, false), (2, false), (2, true)]);
     let rest = api::GetTreeRequest { page_token: pages[0].next_page_token.clone(), ..small };
-    assert!(client.tree(rest.clone()).await == pages[1..]);
+    assert!(client.tree(rest.clone()).await == pages[1..], "the other pages differ");
     let wrong = api::GetTreeRequest { page_token: "x".to_owned(), ..rest };
     let refused = client.content.get_tree(wrong).await.expect_err("no token");
     assert_eq!(refused.code(), Code::InvalidArgument);

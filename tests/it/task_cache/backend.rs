@@ -25,7 +25,7 @@ struct Memory {
 impl Memory {
     fn reach(&self) -> Result<(), TaskError> {
         let is_down = |left: usize| left.checked_sub(1);
-        match self.outages.fetch_update(Ordering::SeqCst, Ordering::SeqCst, is_down) {
+        match self.outages.try_update(Ordering::SeqCst, Ordering::SeqCst, is_down) {
             Ok(_) => Err(TaskError::Unavailable("an outage".to_owned())),
             Err(_) => Ok(()),
         }

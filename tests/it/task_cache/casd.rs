@@ -115,11 +115,12 @@ async fn tls_needs_certificates_that_both_sides_trust() {
     };
     let [server, client, other] = ["127.0.0.1", "client", "other"]
         .map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate"));
+    #[expect(deprecated, reason = "the ciphers that evalmesh is built with")]
     let (provider, mut clients) =
         (Arc::new(crypto::ring::default_provider()), RootCertStore::empty());
     clients.add(client.cert.der().clone()).expect("valid");
     let verifier = WebPkiClientVerifier::builder_with_provider(clients.into(), provider.clone());
-    let key = PrivatePkcs8KeyDer::from(server.key_pair.serialize_der());
+    let key = PrivatePkcs8KeyDer::from(server.signing_key.serialize_der());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("supported")
@@ -130,7 +131,7 @@ async fn tls_needs_certificates_that_both_sides_trust() {
     let port = casd.port(Some(Arc::new(config).into())).await;
     let anonymous = Remote::new(&format!("https://127.0.0.1:{port}"));
     let known =
-        anonymous.clone().client_certificate(client.cert.pem(), client.key_pair.serialize_pem());
+        anonymous.clone().client_certificate(client.cert.pem(), client.signing_key.serialize_pem());
 
     let (first, second) = (workspace(), workspace());
     let [here, there] =

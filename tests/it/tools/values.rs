@@ -144,7 +144,7 @@ async fn bytes_stay_bytes() {
     let bytes: Vec<u8> = (0..=255).cycle().take(100_000).collect();
     let value = (bytes.clone(), Bytes::from(bytes));
     let called = echo(&node).call(&value).await.expect("an answer");
-    assert!(called.value == value);
+    assert!(called.value == value, "the value has changed");
     let stored = node.get(called.id.expect("recorded")).await.expect("held").reply.stdout;
     assert!(stored.expect("the result").blob_ref().len < 200_100);
 }

@@ -66,7 +66,7 @@ pub(super) fn line(stored: &StoredEntry, names: &Names) -> String {
         Entry::Epoch { epoch, .. } => format!("{epoch}"),
         Entry::Observed(record) => record_summary(record),
         Entry::Adopted(evidence) => {
-            let record = entry.record().map(|record| record_summary(&record)).unwrap_or_default();
+            let record = entry.record().map_or_default(|record| record_summary(&record));
             format!("{record} from {}", names.label(evidence.head.node))
         }
         Entry::Retracted { request, answer, .. } => {
@@ -75,7 +75,7 @@ pub(super) fn line(stored: &StoredEntry, names: &Names) -> String {
         Entry::Checkpoint { floor, .. } => format!("floor {floor}"),
         Entry::Unknown { kind, body } => format!("kind {kind}, {} bytes", body.len()),
     };
-    let when = timestamp(entry).map(format_time).unwrap_or_default();
+    let when = timestamp(entry).map_or_default(format_time);
     format!("{:>8}  {when}  {:<10} {details}\n", stored.seq, kind(entry))
 }
 

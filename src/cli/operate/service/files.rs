@@ -45,7 +45,7 @@ pub(super) fn systemd(
         return Err(format!("systemd cannot run a program with the path {program}"));
     }
     let data = data.map(text).transpose()?;
-    let data = data.map(|data| format!(" --data {}", quoted(data))).unwrap_or_default();
+    let data = data.map_or_default(|data| format!(" --data {}", quoted(data)));
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_.-@".contains(c);
     let (order, system, target) = match user {
         None => ("", String::new(), "default"),

@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{CertificateError, Error, RootCertStore};
 
+use crate::certificates::ciphers;
 use crate::cli::{Failure, exit};
 
 /// The longest PEM file. A chain of certificates has a few kilobytes.
@@ -48,7 +48,7 @@ impl CertificateFiles {
     pub(super) fn load(&self) -> Result<CertifiedKey, UnusableFile> {
         let chain = self.read_chain()?;
         self.check_dates(&chain)?;
-        CertifiedKey::from_der(chain, self.read_key()?, &default_provider()).map_err(|error| {
+        CertifiedKey::from_der(chain, self.read_key()?, &ciphers()).map_err(|error| {
             if matches!(error, Error::InconsistentKeys(_)) {
                 let why = format!("it is not the key of {}", self.certificate.display());
                 let hint = "name the matching key; in a chain, the server's certificate is first";

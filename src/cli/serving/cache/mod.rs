@@ -181,13 +181,13 @@ impl Settings {
     /// Where the node listens. 0.0.0.0 includes the loopback interface.
     fn listen_addresses(&self) -> Vec<SocketAddr> {
         let outer = self.outer_address();
-        let loopback = Some(Ipv4Addr::LOCALHOST).filter(|_| outer != Some(ANY_ADDRESS));
+        let loopback = (outer != Some(ANY_ADDRESS)).then_some(Ipv4Addr::LOCALHOST);
         loopback.into_iter().chain(outer).map(|ip| (ip, self.port).into()).collect()
     }
 
     /// Fails if the node could not listen at an address that the `old` settings do not have.
     fn check_addresses(&self, old: Option<&Self>) -> Result<(), Failure> {
-        let own = old.map(Self::listen_addresses).unwrap_or_default();
+        let own = old.map_or_default(Self::listen_addresses);
         for address in self.listen_addresses().into_iter().filter(|it| !own.contains(it)) {
             // The node may still have the port, at an address that overlaps with this one.
             let overlaps = |own: &SocketAddr| {

@@ -13,11 +13,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
 use super::certificate::CertificateFiles;
+use crate::certificates::ciphers;
 use crate::node::Node;
 use crate::node::activity::Problem;
 use crate::serve::door::{Handshake, Transport};
@@ -42,7 +42,7 @@ pub(super) struct TlsServer {
 impl TlsServer {
     pub(super) fn new(node: Node, files: CertificateFiles) -> Arc<Self> {
         let latest = Arc::<LatestCertificate>::default();
-        let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let mut config = ServerConfig::builder_with_provider(ciphers())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .with_no_client_auth()

@@ -41,7 +41,7 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         }
         _ if let Some(steps) = name.strip_prefix(PARENT) => {
             let parent = dirs.workspace.ancestors().nth(steps.matches("../").count());
-            parent.map(|it| dirs.portable_name(it)).unwrap_or_default()
+            parent.map_or_default(|it| dirs.portable_name(it))
         }
         _ if let Some(name) = name.strip_prefix(MOUNT) => {
             let path = dirs.path(name.as_bytes());
@@ -66,7 +66,7 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             vec![paths.is_some_and(|[near, used]| software::is_other_copy(&near, &used)).into()]
         }
         _ if let Some(name) = name.strip_prefix(MODIFIED) => {
-            entry_modified(&dirs.path(name.as_bytes())).map(encoded_time).unwrap_or_default()
+            entry_modified(&dirs.path(name.as_bytes())).map_or_default(encoded_time)
         }
         _ if let Some(file) = name.strip_prefix(NAMED_PARENTS) => {
             let file = dirs.path(file.as_bytes());
@@ -79,7 +79,7 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             let path = (!setting.contains("..")).then(|| format!("/proc/sys/{setting}"));
             path.and_then(|path| fs::read(path).ok()).unwrap_or_default()
         }
-        _ => name.strip_prefix(libraries::INPUT_PREFIX).map(libraries::entries).unwrap_or_default(),
+        _ => name.strip_prefix(libraries::INPUT_PREFIX).map_or_default(libraries::entries),
     }
 }
 

@@ -229,7 +229,7 @@ pub(crate) async fn forget_parts(host: &Host, id: ContentId) -> Result<Vec<Conte
         return Ok(Vec::new());
     };
     let answer = host.answer_on_terms(id, host.accepted(), Terms::default()).await?;
-    let parts = answer.map(|it| Manifest::parts_of(&it.reply)).unwrap_or_default();
+    let parts = answer.map_or_default(|it| Manifest::parts_of(&it.reply));
     let mut retracted = Vec::new();
     for part in parts.iter().filter_map(|part| part.answer) {
         host.fetch_record(part.id).await?;

@@ -109,7 +109,7 @@ fn event_of_text(file: &str, message: &str) -> Vec<u8> {
 
 /// V8 and postcard both put the length before a string as a varint.
 fn with_length(bytes: &[u8]) -> Vec<u8> {
-    postcard::to_stdvec(bytes).expect("bytes encode into memory")
+    postcard::to_vec(bytes).expect("bytes encode into memory")
 }
 
 fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {

@@ -17,7 +17,7 @@ use crate::request::Name;
 
 /// The versions of the shader compiler and of this crate's shader rewriting pass
 /// (`shader/rewrite`). Changing this string gives every device a new class.
-const COMPILER: &str = "naga 30.0.1, rewriting 2";
+const COMPILER: &str = "naga 30.0.2, rewriting 2";
 
 /// All adapters of this machine, sorted by their descriptions.
 pub(in crate::evaluator::gpu) fn list() -> Vec<(AdapterFacts, Adapter)> {

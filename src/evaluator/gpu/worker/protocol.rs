@@ -18,6 +18,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::canonical;
 use crate::error::Refusal;
 use crate::evaluator::gpu::device::DeviceError;
 use crate::evaluator::gpu::interface::Interface;
@@ -79,7 +80,7 @@ pub(super) fn send(
     payloads: &[impl AsRef<[u8]>],
 ) -> io::Result<()> {
     let lengths: Vec<u64> = payloads.iter().map(|payload| payload.as_ref().len() as u64).collect();
-    let header = postcard::to_allocvec(&(header, lengths)).map_err(io::Error::other)?;
+    let header = postcard::to_vec(&(header, lengths)).map_err(io::Error::other)?;
     let len = u32::try_from(header.len()).map_err(io::Error::other)?;
     writer.write_all(&len.to_le_bytes())?;
     writer.write_all(&header)?;
@@ -112,7 +113,7 @@ pub(super) fn receive_header<T: DeserializeOwned>(
         return Err(invalid(&format!("a header of {len} bytes")));
     }
     postcard::from_bytes(&read_exactly(reader, len)?)
-        .map_err(|error| invalid(&format!("a malformed header: {error}")))
+        .map_err(|error| invalid(&format!("a malformed header: {}", canonical::describe(&error))))
 }
 
 /// Reads exactly `len` bytes. They are allocated up front, so the caller must bound an untrusted

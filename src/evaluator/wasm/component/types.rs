@@ -115,14 +115,13 @@ pub(super) struct ReplyFile {
 impl NestedReply {
     /// Converts the nested program's result for the component. Its stderr is dropped.
     pub(super) fn new(reply: Reply) -> Self {
-        let content =
-            |payload: Payload| payload.bytes().map(|bytes| bytes.to_vec()).unwrap_or_default();
+        let content = |payload: Payload| payload.bytes().map_or_default(|bytes| bytes.to_vec());
         NestedReply {
             ending: match reply.status {
                 Status::Exit(code) => Ending::Exit(code),
                 Status::Trap(code) => Ending::Trap(code as u8),
             },
-            output: reply.stdout.map(content).unwrap_or_default(),
+            output: reply.stdout.map_or_default(content),
             files: reply
                 .files
                 .into_iter()

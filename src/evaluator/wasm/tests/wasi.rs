@@ -137,7 +137,7 @@ fn output_can_be_read_while_the_program_runs() {
 fn a_reply_names_host_and_evaluator() {
     let facts = run(command("")).unwrap().facts;
     assert_eq!(facts.host, format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS));
-    assert!(facts.evaluator.starts_with("wasmtime 48."));
+    assert!(facts.evaluator.starts_with("wasmtime 52."));
 }
 
 #[test]

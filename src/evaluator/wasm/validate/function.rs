@@ -22,7 +22,7 @@ pub(super) fn validate_function(
     mut validator: FuncValidator<ValidatorResources>,
     body: &FunctionBody<'_>,
 ) -> Result<(u64, FuncValidatorAllocations), Refusal> {
-    check_limit("size of a function in bytes", body.range().len() as u64, MAX_BODY_BYTES)?;
+    check_limit("size of a function in bytes", body.as_bytes().len() as u64, MAX_BODY_BYTES)?;
     let mut reader = body.get_binary_reader();
     // The body starts with its locals, in groups of one type.
     for _ in 0..reader.read_var_u32().map_err(malformed)? {

@@ -161,8 +161,8 @@ fn filestat(filetype: u8, inode: u64, link_count: u64, size: u64, times: FileTim
     // The file type is one byte, padded to eight.
     let fields = [device, inode, filetype.into(), link_count, size, accessed, modified, changed];
     let mut stat = [0; 64];
-    for (bytes, field) in stat.chunks_exact_mut(8).zip(fields) {
-        bytes.copy_from_slice(&field.to_le_bytes());
+    for (bytes, field) in stat.as_chunks_mut().0.iter_mut().zip(fields) {
+        *bytes = field.to_le_bytes();
     }
     stat
 }

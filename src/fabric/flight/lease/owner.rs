@@ -37,7 +37,7 @@ impl Fabric {
         let mut peers = self.live_peers().filter(is_alive).peekable();
         peers.peek()?;
         let me = self.config.me;
-        let this_node = Some(me).filter(|_| self.fleet.members.is_member(me));
+        let this_node = self.fleet.members.is_member(me).then_some(me);
         let weight = |node: &NodeId| {
             let both = [*node.as_bytes(), *question.as_bytes()];
             (*blake3::hash(both.as_flattened()).as_bytes(), *node)

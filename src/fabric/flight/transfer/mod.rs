@@ -303,9 +303,7 @@ impl Fabric {
             self.add_holders_as_sources(step, flight_id);
         }
         let transfer = self.transfer_mut(flight_id);
-        for peer in transfer
-            .map(|transfer| transfer.scheduler.stalled_sources(step.now))
-            .unwrap_or_default()
+        for peer in transfer.map_or_default(|transfer| transfer.scheduler.stalled_sources(step.now))
         {
             self.scores.note_miss(peer, step.now);
             self.exclude_source(step, flight_id, peer);
@@ -313,8 +311,7 @@ impl Fabric {
         let transfer = self.transfer_mut(flight_id);
         let retried = transfer
             .filter(|_| !is_queued)
-            .map(|transfer| transfer.scheduler.requeue_if_all_stalled(step.now))
-            .unwrap_or_default();
+            .map_or_default(|transfer| transfer.scheduler.requeue_if_all_stalled(step.now));
         self.counters.retried += retried.len() as u64;
         for ask in retried {
             self.flight_of_ask.remove(&ask);

@@ -66,7 +66,7 @@ fn lines(version: u8) -> BTreeSet<String> {
     // What a client sends as `Data` after `Evaluate`.
     let outcomes = messages::<Result<Evaluated, EvalError>>("Outcome", version).into_iter();
     let outcomes = outcomes.map(|(name, outcome)| {
-        line(&format!("Outcome/{name}"), &postcard::to_stdvec(&outcome).unwrap())
+        line(&format!("Outcome/{name}"), &postcard::to_vec(&outcome).unwrap())
     });
     let (to_node, to_client) =
         (framed::<ToNode>("ToNode", version), framed::<ToClient>("ToClient", version));

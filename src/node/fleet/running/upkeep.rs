@@ -112,7 +112,7 @@ impl Node {
         if let Err(error) = self.cassette().save_retractions() {
             tracing::debug!(%error, "no room is reserved for retractions");
         }
-        let saved = self.inner.data_dir.as_deref().map(machines::load).unwrap_or_default();
+        let saved = self.inner.data_dir.as_deref().map_or_default(machines::load);
         lock(&self.inner.machines.known).extend(saved.into_iter().map(|it| (it.node, it)));
         let node = self.clone();
         spawn(&self.inner.runtime, async move {
@@ -162,7 +162,7 @@ impl Node {
             || !saved.0.iter().map(timeless).eq(list.iter().map(timeless));
         if is_due && let Some(directory) = &self.inner.data_dir {
             *saved = (list.clone(), now);
-            let written = machines::encode(&list).map_err(std::io::Error::other).and_then(|it| {
+            let written = machines::encode(&list).and_then(|it| {
                 private_files::replace_durably(&directory.join(machines::FILE), &it)
             });
             if let Err(error) = written {

@@ -78,7 +78,7 @@ impl NodeEffects<'_> {
         {
             // Skip evaluations that were cancelled while they waited.
             if let Some(result) = self.state.evaluations.get(&(flight, history_index)) {
-                let output = result.as_ref().map(output_of).unwrap_or_default();
+                let output = result.as_ref().map_or_default(output_of);
                 self.state.idle_threads -= 1;
                 self.shared.history.evaluations[history_index].from = self.shared.queue.now();
                 self.begin_output(history_index, output, takes);
