@@ -116,4 +116,4 @@
   (core instance $instance (instantiate $program))
   (func (export "evaluate") (param "question" $question) (result $answer)
     (canon lift (core func $instance "evaluate")
-      (memory $instance "memory") (realloc (func $instance "realloc")))))
+      (memory (core memory $instance "memory")) (realloc (core func $instance "realloc")))))

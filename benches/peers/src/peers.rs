@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
-use redb::ReadableDatabase;
+use redb::{ReadableDatabase, ReadableTable};
 
 use crate::workload::{Done, Store, key, value};
 
@@ -170,7 +170,7 @@ impl Peer for Rocks {
 
 pub(crate) struct Lmdb {
     env: heed::Env,
-    db: heed::Database<heed::types::Bytes, heed::types::Bytes>,
+    db: heed::Database<'static, heed::types::Bytes, heed::types::Bytes>,
 }
 
 impl Lmdb {
@@ -184,9 +184,11 @@ impl Lmdb {
         }
         // SAFETY: the directory is this process' own.
         let env = unsafe { options.open(path) }.expect("opens");
-        let mut txn = env.write_txn().expect("begins");
-        let db = env.create_database(&mut txn, None).expect("opens");
-        txn.commit().expect("commits");
+        let txn = env.write_txn().expect("begins");
+        let created = env.create_databases_and_commit(txn, |opener, txn| {
+            opener.create_database(txn, None).map(heed::CommitOrAbort::<_, ()>::Commit)
+        });
+        let db = created.expect("opens").unwrap_commit();
         Self { env, db }
     }
 }

@@ -37,6 +37,8 @@ export class Timing {
   #endedWaits = 0;
   /** Those waits that are for tools and programs. */
   readonly #calls = new Set<object>();
+  /** Whether any timer of the process has fired during one that has ended. */
+  #hasMetTimer = false;
 
   beginWait(awaited: object): void {
     this.#waits.set(awaited, turns);
@@ -48,6 +50,7 @@ export class Timing {
   }
 
   endWait(awaited: object): void {
+    this.#hasMetTimer ||= this.wasCalling();
     this.#calls.delete(awaited);
     if (this.#waits.delete(awaited)) this.#endedWaits += 1;
   }
@@ -71,6 +74,11 @@ export class Timing {
   noteAbort(wasDuringCall: boolean): void {
     this.#hasTimerFired = true;
     this.hasTimedOut ||= wasDuringCall;
+  }
+
+  /** The same, if it is not known which timer that was. */
+  noteSilentAbort(): void {
+    this.noteAbort(this.#hasMetTimer || this.wasCalling());
   }
 
   noteCall(origin: string | undefined, millis: number): void {
@@ -111,6 +119,13 @@ const MAX_HIT_MILLIS = 100;
 const deferred = new WeakSet();
 /** The timers that runs have set, and where. */
 const timers = new WeakMap<object, { timing: Timing; stack?: unknown }>();
+/**
+ * The signals that timers have aborted. Node sends no event to one without listeners, so reasons
+ * are keys too. A signal of `AbortSignal.any` has the reason of its source.
+ */
+const aborts = new WeakMap<object, { turn: number; calling: Timing[] }>();
+/** The key for all reasons that are no objects. */
+const PRIMITIVE_REASON = {};
 const watched = new Set<Timing>();
 /** Grows whenever a promise is made or settled, or a callback is scheduled. */
 let activity = 0;
@@ -233,13 +248,44 @@ function mayDropCall(entries: object[], { promises }: Timing): boolean {
   return entries.length === 2 || (calls.length > 0 && calls.length < entries.length);
 }
 
+/** Notes that the present timer aborts a signal. Returns the runs that are in a call. */
+function noteAbortByTimer(key: object): Timing[] {
+  const calling = [...watched].filter((it) => it.wasCalling());
+  aborts.set(key, { turn: turns, calling });
+  return calling;
+}
+
+function keyOfReason(reason: unknown): object {
+  return Object(reason) === reason ? (reason as object) : PRIMITIVE_REASON;
+}
+
+/** `reason` is that of the signal, and `undefined` unless it is aborted. */
+function noteRead(timing: Timing, signal: object, reason: unknown): void {
+  timing.signals.add(signal);
+  if (reason === undefined && !aborts.has(signal)) return;
+  const abort = aborts.get(signal) ?? aborts.get(keyOfReason(reason));
+  if (!abort) {
+    if (reason instanceof DOMException && reason.name === "TimeoutError") timing.noteSilentAbort();
+    return;
+  }
+  // Listeners that were left behind read it at once.
+  if (!(isTurnOfTimer && abort.turn === turns)) timing.noteAbort(abort.calling.includes(timing));
+}
+
 /** The signal of a finished request expires too, but that starts no work and nobody reads it. */
 function wrapSignals(): void {
-  const aborts = new WeakMap<object, { turn: number; calling: Timing[] }>();
+  const { prototype } = AbortSignal;
+  const getReason = Reflect.getOwnPropertyDescriptor(prototype, "reason")?.get;
+  const abort = (method: () => unknown, controller: AbortController, args: unknown[]): unknown => {
+    const result: unknown = Reflect.apply(method, controller, args);
+    if (isTurnOfTimer) noteAbortByTimer(keyOfReason(getReason?.call(controller.signal)));
+    return result;
+  };
+  const ofController = Reflect.get(AbortController.prototype, "abort") as () => unknown;
+  Reflect.set(AbortController.prototype, "abort", new Proxy(ofController, { apply: abort }));
   const dispatch = (method: () => unknown, signal: object, args: unknown[]): unknown => {
     if (!isTurnOfTimer) return Reflect.apply(method, signal, args);
-    const calling = [...watched].filter((it) => it.wasCalling());
-    aborts.set(signal, { turn: turns, calling });
+    const calling = noteAbortByTimer(signal);
     const listeners = listenersOf(signal as AbortSignal);
     const before = activity;
     const result: unknown = Reflect.apply(method, signal, args);
@@ -251,12 +297,7 @@ function wrapSignals(): void {
   };
   const read = (method: () => unknown, signal: object, args: unknown[]): unknown => {
     const timing = running()?.timing;
-    timing?.signals.add(signal);
-    const abort = aborts.get(signal);
-    // Listeners that were left behind read it at once.
-    if (abort && !(isTurnOfTimer && abort.turn === turns)) {
-      timing?.noteAbort(abort.calling.includes(timing));
-    }
+    if (timing) noteRead(timing, signal, getReason?.call(signal));
     return Reflect.apply(method, signal, args);
   };
   const listen = (method: () => unknown, signal: object, args: unknown[]): unknown => {
@@ -269,7 +310,6 @@ function wrapSignals(): void {
     return Reflect.apply(method, signal, args);
   };
   const methods = { dispatchEvent: dispatch, throwIfAborted: read, addEventListener: listen };
-  const { prototype } = AbortSignal;
   for (const [name, apply] of Object.entries(methods)) {
     const method = Reflect.get(prototype, name) as (() => unknown) | undefined;
     if (method) Reflect.set(prototype, name, new Proxy(method, { apply }));

@@ -72,7 +72,7 @@ const PROGRAMS = [
   `class A {} Object.setPrototypeOf(A.prototype, { n: () => USED }); const f = () => new A().n();`,
   `class R extends RegExp { n() { return USED; } } const r = new R("a"); const f = () => r.n();`,
   `import path from "node:path"; import url from "node:url";
-   const g = [path.resolve, url.resolve][USED - 1]; const f = () => g("/a", "b") === "/b" ? 2 : 1;`,
+   const g = [path.format, url.format][USED - 1]; const f = () => g({ base: "b" }) ? 1 : 2;`,
   `const R = /USED/; const f = () => Number(R.source);`,
   `const n = USED; const f = () => Number(BigInt(n) * 1n) || "n=";`,
   `const n = UNUSED, g = () => n; const f = () => { const n = USED; return n; };`,

@@ -1,4 +1,5 @@
 import { deepEqual, equal, match, notEqual, rejects, throws } from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { spawnSync } from "node:child_process";
 import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
@@ -317,6 +318,18 @@ async function* resultOf(call: () => Promise<void>): AsyncGenerator<string> {
   yield "answer";
 }
 
+const outsideOfTools = AsyncLocalStorage.snapshot();
+
+/** A timer that is not the run's aborts a signal without listeners, which the run then reads. */
+function deadline(reason: unknown, derive: (signal: AbortSignal) => AbortSignal): Use {
+  return (call) => {
+    const controller = new AbortController();
+    const signal = derive(controller.signal);
+    outsideOfTools(() => globalThis.setTimeout(() => controller.abort(reason), 1));
+    return call().then(() => signal.aborted);
+  };
+}
+
 const USES_OF_TIMERS: Record<string, Use> = {
   map: (call) =>
     Readable.from([1, 2])
@@ -326,6 +339,8 @@ const USES_OF_TIMERS: Record<string, Use> = {
     const signal = AbortSignal.timeout(1);
     return call().then(() => signal.throwIfAborted());
   },
+  deadline: deadline(undefined, (it) => it),
+  "joined deadline": deadline("late", (it) => AbortSignal.any([it])),
   listener: (call) =>
     addAbortSignal(AbortSignal.timeout(1), Readable.from(resultOf(call))).toArray(),
   destroy: (call) => {

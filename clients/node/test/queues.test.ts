@@ -9,6 +9,7 @@ import Bottleneck from "bottleneck";
 import { tool } from "evalmesh";
 import pLimit from "p-limit";
 import PQueue from "p-queue";
+import PQueue8 from "p-queue-8";
 
 import { ran, warnings } from "./support.js";
 
@@ -34,10 +35,10 @@ async function batch(name: string, work: (path: string) => Promise<unknown>) {
   return all;
 }
 
-const queue = new PQueue({ concurrency: 1 });
+const queue = new PQueue8({ concurrency: 1 });
 const bottleneck = new Bottleneck({ maxConcurrent: 1 });
 const losing: Record<string, Queue> = {
-  "p-queue": (job) => queue.add(job),
+  "p-queue 8": (job) => queue.add(job),
   Bottleneck: (job) => bottleneck.schedule(job),
   "a job that returns nothing": async (job) => {
     let text;
@@ -78,11 +79,13 @@ test("a run that returns the promise of an earlier call is not cached", async ()
   match((await warnings()).join(), /may use a call of `prefetch`/);
 });
 
+const latestQueue = new PQueue({ concurrency: 1 });
 const mutex = new Mutex();
 let last = Promise.resolve("");
 const keeping: Record<string, Queue> = {
   "a bound job": (job) => queue.add(AsyncResource.bind(job)),
   "p-limit": pLimit(1),
+  "p-queue": (job) => latestQueue.add(job),
   "async-mutex": (job) => mutex.runExclusive(job),
   "a chain": (job) => (last = last.catch(() => "").then(job)),
 };

@@ -8,7 +8,7 @@ import { setTimeout } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
 
 import { LimitExceeded, NodeLost, Trap, map, mapSync, run, runSync, tool } from "evalmesh";
-import PQueue from "p-queue";
+import PQueue from "p-queue-8";
 
 import { ROOT, collect, mortalNode, warnings } from "./support.js";
 

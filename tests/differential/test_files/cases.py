@@ -25,6 +25,9 @@ class AnyRunner:
         self.assertEqual(token(first, "b"), token(second, "b"))
         self.assertNotEqual(token(first, "a"), token(second, "a"))
         self.assertIn("test file test/a.test.js ran: a.js differs", self.prepare(explain))
+        if self.runner is Vitest:
+            # That run has updated vitest's cache of modules, which is among its own inputs.
+            self.assertEqual(token(self.passes(self.runner.command), "a"), token(second, "a"))
         self.assertIn("green", self.prepare(f'"$EVALMESH" ran {self.runner.command}',
                                             RUN=f"{self.env['EVALMESH']} run"))
         self.assertTrue(self.passes(self.runner.command).is_replayed)

@@ -44,10 +44,12 @@ fn component_with(definitions: &str, body: &str) -> Request {
               (global.set $top (i32.and (i32.const -8)
                 (i32.add (i32.const 7) (i32.add (global.get $top) (local.get 3)))))))
           (core instance $memory (instantiate $memory))
-          (core func $log (canon lower (func $host "log") (memory $memory "memory")))
+          (core func $log (canon lower (func $host "log")
+            (memory (core memory $memory "memory"))))
           (core func $now (canon lower (func $host "now")))
-          (core func $random (canon lower (func $host "random") (memory $memory "memory")
-            (realloc (func $memory "realloc"))))
+          (core func $random (canon lower (func $host "random")
+            (memory (core memory $memory "memory"))
+            (realloc (core func $memory "realloc"))))
           (core module $program
             (import "m" "memory" (memory 1))
             (import "h" "log" (func $log (param i32 i32)))
@@ -61,8 +63,9 @@ fn component_with(definitions: &str, body: &str) -> Request {
           (core instance $program (instantiate $program (with "m" (instance $memory))
             (with "h" (instance $host))))
           (func (export "evaluate") (param "question" $question) (result $answer)
-            (canon lift (core func $program "evaluate") (memory $memory "memory")
-              (realloc (func $memory "realloc")))))"#
+            (canon lift (core func $program "evaluate")
+              (memory (core memory $memory "memory"))
+              (realloc (core func $memory "realloc")))))"#
     );
     Request::new(Program::wasm(wat::parse_str(text).unwrap()))
 }
