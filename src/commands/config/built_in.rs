@@ -1,25 +1,15 @@
-//! The profiles that come with evalmesh.
+//! The texts of the profiles that come with evalmesh.
 
 use std::sync::LazyLock;
 
-use super::part::PartRules;
-use super::profile::Profile;
 use crate::id::Digest;
 use crate::memo::entry::Key;
 
-pub(super) static PROFILES: LazyLock<Vec<Profile>> = LazyLock::new(|| {
-    let parse = |text| {
-        let (before, parts) = PartRules::split_off(text);
-        Profile { parts, ..toml::from_str(before).expect("a test parses them") }
-    };
-    TEXTS.iter().copied().map(parse).collect()
-});
-
-/// The hash of their texts.
+/// Their hash.
 pub(crate) static DIGEST: LazyLock<Digest> =
     LazyLock::new(|| TEXTS.iter().fold(Key::new("profiles"), Key::with).finish());
 
-const TEXTS: &[&str] = &[
+pub(super) const TEXTS: &[&str] = &[
     include_str!("../profiles/system.toml"),
     include_str!("../profiles/bash.toml"),
     include_str!("../profiles/binutils.toml"),
@@ -58,17 +48,3 @@ const TEXTS: &[&str] = &[
     include_str!("../profiles/tsc.toml"),
     include_str!("../profiles/uv.toml"),
 ];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A section after the first `[[parts]]` would get lost.
-    #[test]
-    fn parsing_in_two_steps_gives_the_whole_profile() {
-        for (text, profile) in TEXTS.iter().zip(PROFILES.iter()) {
-            assert_eq!(*profile, toml::from_str(text).unwrap());
-        }
-        assert!(PROFILES.iter().any(|profile| !profile.parts.is_empty()));
-    }
-}

@@ -8,7 +8,6 @@ use std::sync::OnceLock;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::patterns::any_matches;
-use super::profile::Profile;
 
 /// All `[[parts]]` of a profile. Those of a built-in one are parsed on their first use: they are a
 /// third of the text that each command would parse, and a hit needs none of them.
@@ -30,10 +29,13 @@ impl Deref for PartRules {
     type Target = [PartRule];
 
     fn deref(&self) -> &[PartRule] {
-        self.parsed.get_or_init(|| {
-            let rest: Profile = toml::from_str(self.text).expect("a test parses them");
-            rest.parts.parsed.into_inner().unwrap_or_default()
-        })
+        #[derive(Deserialize)]
+        struct Sections {
+            #[serde(default)]
+            parts: Vec<PartRule>,
+        }
+        let parse = || toml::from_str::<Sections>(self.text).expect("a test parses them").parts;
+        self.parsed.get_or_init(parse)
     }
 }
 

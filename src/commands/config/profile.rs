@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
@@ -272,7 +273,7 @@ pub(crate) struct Profiles<'a>(pub(crate) &'a [Profile]);
 impl<'a> Profiles<'a> {
     /// All of them. The first one applies to every command.
     pub(crate) fn iter(self) -> impl Iterator<Item = &'a Profile> {
-        built_in::PROFILES.iter().chain(self.0)
+        BUILT_IN.iter().chain(self.0)
     }
 
     /// Whether a profile is one of the project's, and not built in.
@@ -511,9 +512,26 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
+static BUILT_IN: LazyLock<Vec<Profile>> = LazyLock::new(|| {
+    let parse = |text| {
+        let (before, parts) = PartRules::split_off(text);
+        Profile { parts, ..toml::from_str(before).expect("a test parses them") }
+    };
+    built_in::TEXTS.iter().copied().map(parse).collect()
+});
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A section after the first `[[parts]]` would get lost.
+    #[test]
+    fn parsing_in_two_steps_gives_the_whole_profile() {
+        for (text, profile) in built_in::TEXTS.iter().zip(BUILT_IN.iter()) {
+            assert_eq!(*profile, toml::from_str(text).unwrap());
+        }
+        assert!(BUILT_IN.iter().any(|profile| !profile.parts.is_empty()));
+    }
 
     fn is_check(line: &str) -> bool {
         let argv: Vec<_> = line.split(' ').map(str::to_owned).collect();

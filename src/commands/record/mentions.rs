@@ -375,7 +375,11 @@ impl<'a> Names<'a> {
 
     fn add_variables(&mut self, text: &[u8]) {
         let project = &self.question.project;
-        let words: HashSet<_, RandomState> = variables::upper_case_words(text).collect();
+        let mut words: HashSet<_, RandomState> = variables::upper_case_words(text).collect();
+        // Node gives this variable to a test as `t.workerId`.
+        if self.question.test_file().is_some() && variables::has_word(text, "workerId") {
+            words.insert("NODE_TEST_WORKER_ID");
+        }
         // The command depends on the script that has made such a `PATH`, but the file does not.
         let has_own_path = self.question.test_file().is_some_and(|it| !it.own_path.is_empty());
         let counts = |name: &&str| {

@@ -66,38 +66,65 @@ impl BuiltCaches {
         self.paths.get(path).is_some_and(|looks| looks.by_tool)
     }
 
+    /// Whether the tool has examined a path, or something below it.
+    fn is_used_by_tool(&self, dir: &Path) -> bool {
+        let mut below = self.paths.range(dir.to_owned()..).take_while(|it| it.0.starts_with(dir));
+        below.any(|(_, looks)| looks.by_tool)
+    }
+
     /// Whether the tool has seen to a path, so that a guest finds it the same in a clean build.
     pub(super) fn is_provided(&self, path: &Path) -> bool {
-        !self.locked_dirs.is_empty() && self.is_seen_by_tool(path)
+        !self.locked_dirs.is_empty() && self.is_seen_by_tool(path) || self.holds_used_job(path)
     }
 
     /// Whether it is or lies in an intermediate directory in which the tool has examined a file.
+    pub(super) fn is_of_used_job(&self, path: &Path) -> bool {
+        let mut dirs = path.ancestors().take_while(|dir| self.is_intermediate(dir));
+        dirs.any(|dir| self.is_used_by_tool(dir))
+    }
+
+    /// Whether it is a directory that a clean build of the same jobs has too.
     pub(super) fn is_dir_of_job(&self, path: &Path) -> bool {
-        let is_used = |dir: &Path| {
-            let mut below =
-                self.paths.range(dir.to_owned()..).take_while(|it| it.0.starts_with(dir));
-            below.any(|(_, looks)| looks.by_tool)
-        };
-        path.is_dir() && path.ancestors().take_while(|dir| self.is_intermediate(dir)).any(is_used)
+        path.is_dir() && (self.is_of_used_job(path) || self.holds_used_job(path))
+    }
+
+    fn holds_used_job(&self, path: &Path) -> bool {
+        self.is_above_jobs(path) && self.is_used_by_tool(path)
     }
 
     /// Whether it is further below a locked directory, among the tool's intermediate files. The
     /// directory itself has the results, of other commands too.
     pub(super) fn is_intermediate(&self, path: &Path) -> bool {
-        path.ancestors().nth(2).is_some_and(|dir| self.is_locked(dir)) && !self.is_result(path)
+        path.ancestors().nth(2).is_some_and(|dir| self.is_locked(dir))
+            && !self.is_result(path)
+            && !self.is_above_jobs(path)
+    }
+
+    /// Whether it is at the place of cargo's `build/PACKAGE`, with the jobs of all commands. Before
+    /// cargo 1.100, a directory there was that of one job, and had a hash in its name.
+    fn is_above_jobs(&self, path: &Path) -> bool {
+        self.is_in_folder(path, "build") && !has_hash(path)
     }
 
     /// Whether it is where cargo links what it has built, under a name without a hash.
     fn is_result(&self, path: &Path) -> bool {
-        const HASH_DIGITS: usize = 16;
-        let Some(dir) = path.parent() else { return false };
-        let is_hash = |it: &[u8]| it.len() == HASH_DIGITS && it.iter().all(u8::is_ascii_hexdigit);
-        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-        self.locked_dirs.contains(dir)
-            || dir.ends_with("examples")
-                && dir.parent().is_some_and(|it| self.locked_dirs.contains(it))
-                && !name.split(|byte| b"-.".contains(byte)).any(is_hash)
+        path.parent().is_some_and(|dir| self.locked_dirs.contains(dir))
+            || self.is_in_folder(path, "examples") && !has_hash(path)
     }
+
+    /// Whether it is an entry of the folder of this name in a locked directory.
+    fn is_in_folder(&self, path: &Path, name: &str) -> bool {
+        let folder = path.parent().filter(|it| it.ends_with(name));
+        folder.and_then(Path::parent).is_some_and(|dir| self.locked_dirs.contains(dir))
+    }
+}
+
+/// Whether the name of a file has one of cargo's hashes.
+fn has_hash(path: &Path) -> bool {
+    const HASH_DIGITS: usize = 16;
+    let is_hash = |it: &[u8]| it.len() == HASH_DIGITS && it.iter().all(u8::is_ascii_hexdigit);
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    name.split(|byte| b"-.".contains(byte)).any(is_hash)
 }
 
 impl Watcher<'_> {

@@ -16,6 +16,7 @@ from .inner_tools import InnerTools
 from .kept import Kept
 from .moments import Moments
 from .neighbors import Neighbors
+from .other_jobs import OtherJobs
 from .outside import Outside
 from .own_work import OwnWork
 from .paths import Paths
@@ -36,7 +37,7 @@ from .writers import Writers
 
 __all__ = [
     "Adopted", "Beside", "Caches", "Directories", "Flags", "Forgiven", "GoResults", "Guests",
-    "Hosts", "InnerTools", "Kept", "Moments", "Neighbors", "Outside", "OwnWork", "Paths",
-    "Processes", "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Settings",
+    "Hosts", "InnerTools", "Kept", "Moments", "Neighbors", "OtherJobs", "Outside", "OwnWork",
+    "Paths", "Processes", "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Settings",
     "Sources", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
 ]

@@ -9,6 +9,16 @@ from .support import Case, needs, sh
 
 
 class Directories(Case):
+    def test_a_move_makes_the_paths_of_a_tree_too_long(self):
+        name = "x" * 199
+        below = "/".join([name] * 20)
+        pack = sh(f"mkdir -p a/{below}", f"mv file a/{below}", f"mv a {name}")
+        for checkout in ["first", "second"]:
+            self.checkout({"file": "", "pack": pack}, checkout)
+            self.passes("./pack")
+            found = self.prepare(f"find {name} -name file -printf %f; rm -r {name}")
+            self.assertEqual(found, "file", checkout)
+
     @needs("make")
     def test_a_recipe_removes_the_directory_that_it_has_once_made(self):
         self.checkout({

@@ -250,6 +250,12 @@ class WithNode(AnyRunner, Project):
         self.write({"choice": f"{self.here}/no:"})
         self.assert_fails_as_bare("./ci")
 
+    def test_the_id_of_a_worker_counts_if_a_test_asks_for_it(self):
+        self.project(self.source("b", "assert.equal(t.workerId, 1)"))
+        self.expect(1, 0, "--test-concurrency=2")
+        self.write(self.source("a", SLEEP.format(500)))
+        self.expect(2, 0, "--test-concurrency=2", status=1)
+
     def test_an_ambient_variable_that_a_script_sets_counts(self):
         def script(editor):
             return {"ci": f"#!/bin/sh\nexport EDITOR={editor}\nexec {self.runner.command}\n"}

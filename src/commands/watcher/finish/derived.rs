@@ -74,7 +74,7 @@ impl Watcher<'_> {
                     return outdated(described(source, *then));
                 }
                 // The command builds it where it is missing, and has checked its origin too.
-                if source.is_path() && self.built_caches.is_intermediate(&path) {
+                if source.is_path() && self.built_caches.is_of_used_job(&path) {
                     continue;
                 }
                 if !self.is_own_source(source, &path) {

@@ -41,11 +41,12 @@ impl Watcher<'_> {
             let entries = WalkDir::new(path).follow_root_links(false).max_depth(depth);
             for entry in entries {
                 let entry = match entry {
-                    Ok(entry) => entry,
+                    // The walk also reaches paths that are too long to be used.
+                    Ok(entry) if entry.path().symlink_metadata().is_ok() => entry,
                     // A removed path is handled after this loop.
-                    Err(_) if !exists(path) || !self.rules.is_restored(path) => continue,
+                    _ if !exists(path) || !self.rules.is_restored(path) => continue,
                     // A replay would lack the contents of an unreadable directory.
-                    Err(_) => return Err(Unrecordable::UnrestorableChange(path.clone())),
+                    _ => return Err(Unrecordable::UnrestorableChange(path.clone())),
                 };
                 let is_descendant = entry.path() != path;
                 // The outer loop visits this path separately.
