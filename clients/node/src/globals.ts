@@ -22,9 +22,12 @@ interface Walker {
 const DYNAMIC = new Map([
   [META_ENV, "import.meta.env"],
   ["eval", "eval"],
+  ["localStorage", "localStorage"],
+  ["sessionStorage", "sessionStorage"],
 ]);
 const READS_REGION =
   /\b(new Date|Date\.parse|Intl|[gs]et(Minutes|Hours|Da(te|y)|Month|FullYear))\b/;
+const ALSO_READS_REGION = /\b(Temporal\.Now\b|navigator\.language|Date\(\))/;
 const FORMATS = /\.(toLocale|localeCompare|to(Date|Time)String|getTimezoneOffset)/;
 let region: { variable?: string; text: string } | undefined;
 
@@ -40,7 +43,7 @@ export class Globals {
     // `JSON.stringify` calls `toJSON`.
     facts.members ??= [...new Set(["toJSON", ...(facts.text.match(/(?<=\.)[\w$]+/g) ?? [])])];
     const texts = facts.members.flatMap(builtInMembers).map((it) => this.#extension(it));
-    const hasRegion = READS_REGION.test(facts.text) || FORMATS.test(facts.text);
+    const hasRegion = [READS_REGION, ALSO_READS_REGION, FORMATS].some((it) => it.test(facts.text));
     return hasRegion && !this.#walk.isTaped ? [...texts, presentRegion()] : texts;
   }
 
@@ -49,6 +52,9 @@ export class Globals {
     if (dynamic) return this.#walk.leaveOut(dynamic);
     const imported = importOf(name);
     if (imported !== undefined) return this.#import(imported, facts);
+    if (name === "process" && rest[0] === "getBuiltinModule") {
+      return this.#walk.leaveOut("process.getBuiltinModule()");
+    }
     if (name === "process") return this.#walk.follow(process, rest, facts, name);
     if (name === "globalThis" || name === "global") {
       const [first, ...others] = rest;
@@ -93,7 +99,10 @@ export class Globals {
       return this.#walk.follow(member.value, rest.slice(1), facts, `${name}.${key}`);
     }
     if (typeof value === "function" || Symbol.toStringTag in value || !isPlain(value)) {
-      return this.#extension(value) + this.#extension(member?.value);
+      // The functions of `Temporal` are one step further down.
+      const inner: unknown = member?.value;
+      const below = Object(inner) === inner && memberOf(inner as object, rest[1] ?? "");
+      return this.#extension(value) + this.#extension(inner) + this.#extension(below);
     }
     return this.#walk.follow(value, rest, facts, name);
   }

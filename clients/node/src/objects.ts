@@ -8,8 +8,13 @@ import { isArrow, textOf } from "./source.js";
 
 /** What the language gives to functions. */
 const OF_FUNCTIONS = ["length", "name", "prototype", "arguments", "caller"];
+/** A build of Node may lack it. */
+const TEMPORAL = (Reflect.get(globalThis, "Temporal") ?? {}) as Record<string, object>;
+const OF_TEMPORAL = Object.getOwnPropertyNames(TEMPORAL).map(
+  (name) => [`Temporal.${name}`, TEMPORAL[name] ?? {}] as const,
+);
 /** Some of their functions have the names of others, as `JSON.parse` and `Date.parse` do. */
-const BUILT_IN = Object.entries({ JSON, Date, Number, Array, Reflect });
+const BUILT_IN = [...Object.entries({ JSON, Date, Number, Array, Reflect }), ...OF_TEMPORAL];
 /** The functions of the runtime that are enumerable globals. Tests and emulators replace them. */
 const OF_RUNTIME =
   /^((set|clear)(Timeout|Interval|Immediate)|queueMicrotask|structuredClone|atob|btoa)$/;
@@ -22,8 +27,11 @@ const OF_PROCESS = new Set(
 );
 const PROTOTYPES = [
   ...[Object, Array, String, Number, BigInt, Boolean, Date, Map, Set, RegExp, Promise, Function],
-  ...[Error, Uint8Array, Float32Array, Float64Array, ArrayBuffer, Buffer, URL],
-].map((it) => it.prototype as object);
+  ...[Error, ArrayBuffer, DataView, Buffer, URL, URLSearchParams, WeakMap, WeakSet, Iterator],
+  ...[Uint8Array, Uint8ClampedArray, Uint16Array, Uint32Array, Int8Array, Int16Array, Int32Array],
+  ...[BigInt64Array, BigUint64Array, Float16Array, Float32Array, Float64Array],
+  ...OF_TEMPORAL.map(([, it]) => it),
+].flatMap((it) => ("prototype" in it ? [it.prototype as object] : []));
 const MAX_LISTED = 64;
 const ids = new WeakMap<object, number>();
 let lastId = 0;

@@ -30,7 +30,7 @@ const ASSIGNS_PREVIOUS = /(?:\+\+|--|\bdelete )$/;
 const DECLARES = /\b(?:const|let|var) $/;
 const IS_PROPERTY = /(?:(?<!\.)\.|#)$/;
 const DYNAMIC_IMPORT =
-  /(?<![\w$.])(?:import|require)\s*\((?:\s*["']([\w@][^"'\n]*)["']\s*(?=\)))?/g;
+  /(?<![\w$.])(?:import(?:\.source)?|require)\s*\((?:\s*["']([\w@][^"'\n]*)["']\s*(?=\)))?/g;
 /** The word that stands for `import(..)` and `require(..)`. A package follows it in hexadecimal. */
 const IMPORT = "import$";
 /** The last step of a path such as `cache[name]`, if that is assigned. */

@@ -9,7 +9,7 @@
  * the same call itself.
  */
 
-import { createHook, executionAsyncResource } from "node:async_hooks";
+import { AsyncResource, createHook, executionAsyncResource } from "node:async_hooks";
 import { inspect } from "node:util";
 import v8 from "node:v8";
 
@@ -135,6 +135,17 @@ export function traceCauses(): () => void {
     isTracing = false;
     present = undefined;
   };
+}
+
+/** `navigator.locks` would run a callback that has waited outside the run that has given it. */
+export function keepContextInLocks(): void {
+  const locks: unknown = globalThis.navigator?.locks;
+  if (!locks) return;
+  const bound = (it: unknown) => (typeof it === "function" ? AsyncResource.bind(it as never) : it);
+  const apply = (request: () => unknown, manager: unknown, args: unknown[]): unknown =>
+    Reflect.apply(request, manager, args.map(bound));
+  const prototype = Object.getPrototypeOf(locks) as { request: () => unknown };
+  prototype.request = new Proxy(prototype.request, { apply });
 }
 
 /** The present code is about to give the outcome of a call to its caller. */

@@ -13,7 +13,7 @@ import { inspect } from "node:util";
 import v8 from "node:v8";
 
 import { warnOnce } from "./errors.js";
-import { traceCauses } from "./strays.js";
+import { keepContextInLocks, traceCauses } from "./strays.js";
 import { current, running } from "./variants.js";
 
 /** What timers have done to a run while it was waiting for a nested call or a read. */
@@ -124,6 +124,8 @@ const timers = new WeakMap<object, { timing: Timing; stack?: unknown }>();
  * are keys too. A signal of `AbortSignal.any` has the reason of its source.
  */
 const aborts = new WeakMap<object, { turn: number; calling: Timing[] }>();
+/** The signals and reasons of aborts that were seen, and were not those of timers. */
+const byOtherCode = new WeakSet();
 /** The key for all reasons that are no objects. */
 const PRIMITIVE_REASON = {};
 const watched = new Set<Timing>();
@@ -143,6 +145,7 @@ export function watchTimers(timing: Timing): () => void {
       hasWrapped = true;
       wrapRaces();
       wrapSignals();
+      keepContextInLocks();
     }
     try {
       const stopSettled = v8.promiseHooks.onSettled(onSettled) as () => void;
@@ -265,7 +268,9 @@ function noteRead(timing: Timing, signal: object, reason: unknown): void {
   if (reason === undefined && !aborts.has(signal)) return;
   const abort = aborts.get(signal) ?? aborts.get(keyOfReason(reason));
   if (!abort) {
-    if (reason instanceof DOMException && reason.name === "TimeoutError") timing.noteSilentAbort();
+    const isTimeout = reason instanceof DOMException && reason.name === "TimeoutError";
+    const isExplained = byOtherCode.has(signal) || byOtherCode.has(keyOfReason(reason));
+    if (isTimeout || !isExplained) timing.noteSilentAbort();
     return;
   }
   // Listeners that were left behind read it at once.
@@ -278,7 +283,9 @@ function wrapSignals(): void {
   const getReason = Reflect.getOwnPropertyDescriptor(prototype, "reason")?.get;
   const abort = (method: () => unknown, controller: AbortController, args: unknown[]): unknown => {
     const result: unknown = Reflect.apply(method, controller, args);
-    if (isTurnOfTimer) noteAbortByTimer(keyOfReason(getReason?.call(controller.signal)));
+    const key = keyOfReason(getReason?.call(controller.signal));
+    if (isTurnOfTimer) noteAbortByTimer(key);
+    else byOtherCode.add(key === PRIMITIVE_REASON ? controller.signal : key);
     return result;
   };
   const ofController = Reflect.get(AbortController.prototype, "abort") as () => unknown;

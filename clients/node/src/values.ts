@@ -9,6 +9,7 @@ import { isDeepStrictEqual, types } from "node:util";
 const TYPE = "@js";
 const MAX_DEPTH = 120;
 const LONE_SURROGATE = /\p{Surrogate}/u;
+const { isRawJSON } = JSON as { isRawJSON?: (value: unknown) => boolean };
 export const MIN_ATTACHED_BYTES = 65_536;
 
 /** JSON, and the long bytes that travel beside it. `{"$attached":0}` stands for the first. */
@@ -119,6 +120,7 @@ class Encoder {
   /** Unlike `instanceof`, these tests also work for objects from a `vm` context, as under Jest. */
   #object(value: object): string {
     if (types.isProxy(value)) this.hidden ??= "a proxy";
+    if (isRawJSON?.(value)) this.hidden ??= "raw JSON";
     if (Array.isArray(value)) return this.#array(value);
     if (types.isUint8Array(value)) return this.#bytes(value);
     const type = Object.prototype.toString.call(value).slice(8, -1);

@@ -43,6 +43,15 @@ const PROGRAMS = [
   `const model = "hf_Mistral-7B-Instruct-vUSED"; const f = () => Number(model.at(-1));`,
   `const n = USED; const f = () => { for (let n = 0; n < 1; n++); ((n) => (n = 3))(); return n; };`,
   `String.prototype.added = () => USED; const f = () => "".added();`,
+  `Iterator.prototype.added = () => USED; const f = () => [].values().added();`,
+  `Int32Array.prototype.added = () => USED; const f = () => new Int32Array().added();`,
+  `Temporal.Duration.prototype.added = () => USED;
+   const f = () => new Temporal.Duration().added();`,
+  `Temporal.Now.instant = () => USED; const f = () => Temporal.Now.instant();`,
+  `process.env.TZ = "Etc/GMT-USED"; const f = () => Number(Temporal.Now.timeZoneId().at(-1));`,
+  `process.env.TZ = "Etc/GMT-USED"; const f = () => Number(Date()[30]);`,
+  `const g = [Temporal.PlainDate.from, Temporal.PlainDateTime.from][USED - 1];
+   const f = () => (String(g("2020-01-01")).includes("T") ? 2 : 1);`,
   `Math.added = () => USED; const f = () => Math.added();`,
   `import { wrap } from "library"; const f = wrap(wrap(wrap(wrap(wrap(() => USED)))));`,
   `import { promisify } from "node:util"; const o = { n: USED, a(done) { done(null, this.n); } };
@@ -239,6 +248,9 @@ test("what cannot be followed gets one warning, which a key silences", async () 
     ["KEY", "const KEY = 'n'; class A { [KEY] = 1 } const f = () => new A().n;"],
     ["process.env.N", "const f = () => process.env.N;"],
     ["import()", "const f = async () => (await import(LIB)).n;"],
+    ['import("prompts/a")', "const f = async (_, it) => it && import.source('prompts/a');"],
+    ["sessionStorage", "const f = () => sessionStorage.length;"],
+    ["process.getBuiltinModule()", "const f = () => process.getBuiltinModule('os').EOL;"],
     ["process.argv", "import { parseArgs } from 'node:util'; const f = () => !parseArgs;"],
     ["password", "const password = 'made-up'; const f = () => password.length;"],
   ] as const) {

@@ -318,6 +318,7 @@ async function* resultOf(call: () => Promise<void>): AsyncGenerator<string> {
   yield "answer";
 }
 
+const unwrappedAbort = Reflect.get(AbortController.prototype, "abort") as () => void;
 const outsideOfTools = AsyncLocalStorage.snapshot();
 
 /** A timer that is not the run's aborts a signal without listeners, which the run then reads. */
@@ -341,6 +342,11 @@ const USES_OF_TIMERS: Record<string, Use> = {
   },
   deadline: deadline(undefined, (it) => it),
   "joined deadline": deadline("late", (it) => AbortSignal.any([it])),
+  "bound deadline": (call) => {
+    const controller = new AbortController();
+    outsideOfTools(() => globalThis.setTimeout(unwrappedAbort.bind(controller), 1));
+    return call().then(() => controller.signal.aborted);
+  },
   listener: (call) =>
     addAbortSignal(AbortSignal.timeout(1), Readable.from(resultOf(call))).toArray(),
   destroy: (call) => {

@@ -86,6 +86,7 @@ const keeping: Record<string, Queue> = {
   "a bound job": (job) => queue.add(AsyncResource.bind(job)),
   "p-limit": pLimit(1),
   "p-queue": (job) => latestQueue.add(job),
+  "navigator.locks": (job) => navigator.locks.request("queue", job),
   "async-mutex": (job) => mutex.runExclusive(job),
   "a chain": (job) => (last = last.catch(() => "").then(job)),
 };

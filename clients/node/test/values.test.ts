@@ -26,6 +26,7 @@ const LEAVES = [
 const INEXACT = [
   ...[new Point(), Stack.of(1), new Table(), new Array<unknown>(2), /a/.exec("a"), /a/],
   ...[{ [Symbol("hidden")]: 1 }, Object.defineProperty({}, "hidden", { value: 1 })],
+  (JSON as unknown as { rawJSON(text: string): object }).rawJSON("1"),
   ...[new Float32Array(1), new Proxy({}, {}), Object.assign(new Date(1), { zone: "UTC" })],
 ];
 const NAMES = ["a", "b", "0", "$int", "$map", "@js", "value", "__proto__"];

@@ -541,6 +541,12 @@ pub(crate) fn attributes(_: &Path) -> BTreeSet<Vec<u8>> {
     BTreeSet::new()
 }
 
+/// Walks a tree with few descriptors. With one for each level, it could run out and miss files.
+pub(crate) fn walk(root: &Path) -> WalkDir {
+    const MAX_OPEN_DIRS: usize = 10;
+    WalkDir::new(root).max_open(MAX_OPEN_DIRS)
+}
+
 /// The sorted portable names of what matches a glob.
 pub(crate) fn matching(glob: &Glob, dirs: &BaseDirs) -> Vec<Vec<u8>> {
     let set = Glob::set(std::slice::from_ref(glob), true);
@@ -548,7 +554,7 @@ pub(crate) fn matching(glob: &Glob, dirs: &BaseDirs) -> Vec<Vec<u8>> {
     let literal =
         glob.as_str().split('/').take_while(|it| !it.contains(['*', '?', '[', '{', '\\']));
     let start = literal.fold(dirs.workspace.clone(), |path, name| path.join(name));
-    let entries = WalkDir::new(start).follow_links(true).sort_by_file_name().into_iter().flatten();
+    let entries = walk(&start).follow_links(true).sort_by_file_name().into_iter().flatten();
     let is_match =
         |path: &Path| path.strip_prefix(&dirs.workspace).is_ok_and(|it| set.is_match(it));
     entries.filter(|it| is_match(it.path())).map(|it| dirs.portable_name(it.path())).collect()
@@ -557,6 +563,20 @@ pub(crate) fn matching(glob: &Glob, dirs: &BaseDirs) -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_walk_holds_no_descriptor_for_each_level() {
+        const LEVELS: usize = 100;
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        std::fs::create_dir_all(root.join("d/".repeat(LEVELS))).unwrap();
+        let mut entries = walk(&root).follow_links(true).sort_by_file_name().into_iter();
+        assert_eq!(entries.nth(LEVELS).unwrap().unwrap().depth(), LEVELS);
+        let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+        let open = descriptors.flat_map(|it| it.path().read_link());
+        assert!(open.filter(|it| it.starts_with(&root)).count() < LEVELS / 2);
+    }
 
     #[test]
     fn a_missing_directory_stands_only_for_the_paths_below_it() {

@@ -80,7 +80,13 @@ impl BuiltCaches {
     /// Whether it is or lies in an intermediate directory in which the tool has examined a file.
     pub(super) fn is_of_used_job(&self, path: &Path) -> bool {
         let mut dirs = path.ancestors().take_while(|dir| self.is_intermediate(dir));
-        dirs.any(|dir| self.is_used_by_tool(dir))
+        dirs.any(|dir| self.is_used_by_tool(dir)) && !path.ancestors().any(|it| self.is_stray(it))
+    }
+
+    /// Whether it is an entry of a job's `build/PACKAGE/HASH` that cargo does not make.
+    fn is_stray(&self, path: &Path) -> bool {
+        path.ancestors().nth(2).is_some_and(|dir| self.is_above_jobs(dir))
+            && !["fingerprint", "out", "run"].iter().any(|name| path.ends_with(name))
     }
 
     /// Whether it is a directory that a clean build of the same jobs has too.

@@ -10,8 +10,6 @@
 use std::fs;
 use std::path::Path;
 
-use walkdir::WalkDir;
-
 use super::{ChangedPath, Exposure, Watcher, exists, is_real_dir};
 use crate::commands::config::profile::Contents;
 use crate::commands::key::confinement;
@@ -294,7 +292,7 @@ impl Watcher<'_> {
     /// Notes the new names of what is in a directory that is about to be moved.
     fn track_moved_entries(&mut self, from: &Path, to: &Path) {
         self.reject_foreign_entries(from, usize::MAX);
-        for entry in WalkDir::new(from).min_depth(1).into_iter().flatten() {
+        for entry in input::walk(from).min_depth(1).into_iter().flatten() {
             self.moved_entries.extend(entry.path().strip_prefix(from).map(|name| to.join(name)));
         }
     }

@@ -7,9 +7,8 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use walkdir::WalkDir;
-
 use super::{Exposure, Watcher, exists};
+use crate::commands::key::input;
 use crate::observe::Change;
 
 #[derive(Default)]
@@ -67,7 +66,7 @@ impl Watcher<'_> {
         for unit in 0..self.processes.units.len() {
             let folder = self.processes.units[unit].script_folder.as_ref();
             let Some(folder) = folder.filter(|it| !self.is_new(it)) else { continue };
-            let entries = WalkDir::new(folder).min_depth(1).into_iter().flatten();
+            let entries = input::walk(folder).min_depth(1).into_iter().flatten();
             let mut paths = entries.map(walkdir::DirEntry::into_path);
             let is_left =
                 |it: &PathBuf| !self.is_own_change(it) && !self.leftovers.renewed.contains(it);

@@ -7,9 +7,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use walkdir::WalkDir;
-
 use super::{AccessedPath, Watcher, exists};
+use crate::commands::key::input;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::workspace::rules::PathKind;
 use crate::memo::contents::Stamp;
@@ -94,7 +93,7 @@ impl Watcher<'_> {
             return;
         }
         self.last_new_listing = seen;
-        for entry in WalkDir::new(dir).min_depth(1).max_depth(depth).into_iter().flatten() {
+        for entry in input::walk(dir).min_depth(1).max_depth(depth).into_iter().flatten() {
             self.reject_foreign(entry.path());
         }
     }

@@ -33,6 +33,10 @@ std::fs::read_to_string(copy).unwrap() }}""")
         self.check_stale_copy(f'{OUT_DIR}.join("../../../copy")')
 
     @needs("cargo")
+    def test_a_script_keeps_a_file_beside_its_directory(self):
+        self.check_stale_copy(f'{OUT_DIR}.join("../copy")')
+
+    @needs("cargo")
     def test_a_script_keeps_a_file_in_a_directory_of_its_own(self):
         self.check_stale_copy('std::path::Path::new("target/debug/kept/copy")')
 
