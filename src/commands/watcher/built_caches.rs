@@ -80,13 +80,7 @@ impl BuiltCaches {
     /// Whether it is or lies in an intermediate directory in which the tool has examined a file.
     pub(super) fn is_of_used_job(&self, path: &Path) -> bool {
         let mut dirs = path.ancestors().take_while(|dir| self.is_intermediate(dir));
-        dirs.any(|dir| self.is_used_by_tool(dir)) && !path.ancestors().any(|it| self.is_stray(it))
-    }
-
-    /// Whether it is an entry of a job's `build/PACKAGE/HASH` that cargo does not make.
-    fn is_stray(&self, path: &Path) -> bool {
-        path.ancestors().nth(2).is_some_and(|dir| self.is_above_jobs(dir))
-            && !["fingerprint", "out", "run"].iter().any(|name| path.ends_with(name))
+        dirs.any(|dir| self.is_used_by_tool(dir))
     }
 
     /// Whether it is a directory that a clean build of the same jobs has too.
@@ -104,12 +98,19 @@ impl BuiltCaches {
         path.ancestors().nth(2).is_some_and(|dir| self.is_locked(dir))
             && !self.is_result(path)
             && !self.is_above_jobs(path)
+            && !path.ancestors().any(|it| self.is_stray(it))
     }
 
     /// Whether it is at the place of cargo's `build/PACKAGE`, with the jobs of all commands. Before
     /// cargo 1.100, a directory there was that of one job, and had a hash in its name.
     fn is_above_jobs(&self, path: &Path) -> bool {
         self.is_in_folder(path, "build") && !has_hash(path)
+    }
+
+    /// Whether it is an entry of a job's `build/PACKAGE/HASH` that cargo does not make.
+    fn is_stray(&self, path: &Path) -> bool {
+        path.ancestors().nth(2).is_some_and(|dir| self.is_above_jobs(dir))
+            && !["fingerprint", "out", "run"].iter().any(|name| path.ends_with(name))
     }
 
     /// Whether it is where cargo links what it has built, under a name without a hash.

@@ -41,6 +41,24 @@ std::fs::read_to_string(copy).unwrap() }}""")
         self.check_stale_copy('std::path::Path::new("target/debug/kept/copy")')
 
     @needs("cargo")
+    def test_a_macro_keeps_a_file_beside_the_outputs_of_its_compiler(self):
+        files = crate({
+            "mac/Cargo.toml": '[package]\nname = "mac"\nedition = "2021"\n[lib]\nproc-macro = true',
+            "mac/src/lib.rs": """use proc_macro::TokenStream;
+#[proc_macro] pub fn number(_: TokenStream) -> TokenStream {
+let copy = std::env::args().skip_while(|it| it != "--out-dir").nth(1).unwrap() + "/../copy";
+if !std::fs::exists(&copy).unwrap() { std::fs::copy("number", &copy).unwrap(); }
+std::fs::read_to_string(copy).unwrap().parse().unwrap() }\n""",
+            "src/lib.rs": """const _: &str = include_str!("../number");
+#[test] fn probe() { assert_eq!(mac::number!(), 1) }\n""",
+            "number": "1",
+        }, '[dependencies]\nmac.path = "mac"\n')
+        self.checkout(files)
+        self.passes(TEST)
+        self.write({"number": "2"})
+        self.assert_not_shared(files | {"number": "2"})
+
+    @needs("cargo")
     def test_a_script_finds_the_output_of_a_dependency_with_other_features(self):
         script = build_script(f"""{OUT_DIR}.ancestors().nth(3).unwrap().join("dep").read_dir()
 .unwrap().find_map(|it| std::fs::read_to_string(it.unwrap().path().join("out/mode")).ok())
