@@ -4,6 +4,7 @@
 //! fingerprints of all its inputs, so it is found exactly where all of them are the same.
 
 mod machine;
+mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -16,9 +17,9 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use walkdir::WalkDir;
 
 pub(crate) use self::machine::{machine_property, output_widths};
+pub(crate) use self::tree::{matching, walk};
 use super::locations::{Location, portable_text};
 use super::question::{MAX_HASHED_BYTES, Question};
 use super::{package_scope, search_path, variables};
@@ -541,42 +542,9 @@ pub(crate) fn attributes(_: &Path) -> BTreeSet<Vec<u8>> {
     BTreeSet::new()
 }
 
-/// Walks a tree with few descriptors. With one for each level, it could run out and miss files.
-pub(crate) fn walk(root: &Path) -> WalkDir {
-    const MAX_OPEN_DIRS: usize = 10;
-    WalkDir::new(root).max_open(MAX_OPEN_DIRS)
-}
-
-/// The sorted portable names of what matches a glob.
-pub(crate) fn matching(glob: &Glob, dirs: &BaseDirs) -> Vec<Vec<u8>> {
-    let set = Glob::set(std::slice::from_ref(glob), true);
-    // Walk only the directory that the pattern's literal prefix names.
-    let literal =
-        glob.as_str().split('/').take_while(|it| !it.contains(['*', '?', '[', '{', '\\']));
-    let start = literal.fold(dirs.workspace.clone(), |path, name| path.join(name));
-    let entries = walk(&start).follow_links(true).sort_by_file_name().into_iter().flatten();
-    let is_match =
-        |path: &Path| path.strip_prefix(&dirs.workspace).is_ok_and(|it| set.is_match(it));
-    entries.filter(|it| is_match(it.path())).map(|it| dirs.portable_name(it.path())).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn a_walk_holds_no_descriptor_for_each_level() {
-        const LEVELS: usize = 100;
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().canonicalize().unwrap();
-        std::fs::create_dir_all(root.join("d/".repeat(LEVELS))).unwrap();
-        let mut entries = walk(&root).follow_links(true).sort_by_file_name().into_iter();
-        assert_eq!(entries.nth(LEVELS).unwrap().unwrap().depth(), LEVELS);
-        let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
-        let open = descriptors.flat_map(|it| it.path().read_link());
-        assert!(open.filter(|it| it.starts_with(&root)).count() < LEVELS / 2);
-    }
 
     #[test]
     fn a_missing_directory_stands_only_for_the_paths_below_it() {
