@@ -27,7 +27,7 @@ const DYNAMIC = new Map([
 ]);
 const READS_REGION =
   /\b(new Date|Date\.parse|Intl|[gs]et(Minutes|Hours|Da(te|y)|Month|FullYear))\b/;
-const ALSO_READS_REGION = /\b(Temporal\.Now\b|navigator\.language|Date\(\))/;
+const ASKS_FOR_REGION = /\b(Temporal\.Now\b|navigator\.language|Date\(\))/;
 const FORMATS = /\.(toLocale|localeCompare|to(Date|Time)String|getTimezoneOffset)/;
 let region: { variable?: string; text: string } | undefined;
 
@@ -43,7 +43,7 @@ export class Globals {
     // `JSON.stringify` calls `toJSON`.
     facts.members ??= [...new Set(["toJSON", ...(facts.text.match(/(?<=\.)[\w$]+/g) ?? [])])];
     const texts = facts.members.flatMap(builtInMembers).map((it) => this.#extension(it));
-    const hasRegion = [READS_REGION, ALSO_READS_REGION, FORMATS].some((it) => it.test(facts.text));
+    const hasRegion = [READS_REGION, ASKS_FOR_REGION, FORMATS].some((it) => it.test(facts.text));
     return hasRegion && !this.#walk.isTaped ? [...texts, presentRegion()] : texts;
   }
 
@@ -101,7 +101,8 @@ export class Globals {
     if (typeof value === "function" || Symbol.toStringTag in value || !isPlain(value)) {
       // The functions of `Temporal` are one step further down.
       const inner: unknown = member?.value;
-      const below = Object(inner) === inner && memberOf(inner as object, rest[1] ?? "");
+      const hasMembers = Object(inner) === inner;
+      const below = hasMembers ? memberOf(inner as object, rest[1] ?? "") : undefined;
       return this.#extension(value) + this.#extension(inner) + this.#extension(below);
     }
     return this.#walk.follow(value, rest, facts, name);
