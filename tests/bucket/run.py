@@ -446,6 +446,7 @@ class Faults(Case):
                   "Expiration": expires}
         for name, text in [
             ("credentials", f"aws_access_key_id = {key}\naws_secret_access_key = {secret}"),
+            ("credentials", f"  aws_access_key_id: {key}\n  aws_secret_access_key: {secret}"),
             ("config", "credential_process = sh HOME/app/issue.sh"),
         ]:
             machine = self.pull_request(**credentials(("", "")))

@@ -7,6 +7,7 @@
 //! Invariants: the bucket is not trusted. No answer is taken from it unless all its bulletins have
 //! been read. Its faults are misses, never errors of a lookup.
 
+mod aws_profiles;
 mod bulletin;
 mod caller;
 mod fault;

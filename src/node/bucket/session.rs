@@ -13,6 +13,7 @@ use reqsign_crypto_rustcrypto::RustCryptoProvider;
 use ureq::Agent;
 use ureq::http::{Request, Response, request};
 
+use super::aws_profiles;
 use super::fault::Fault;
 use super::secrets::Secrets;
 use crate::certificates;
@@ -107,7 +108,12 @@ struct System;
 
 impl FileRead for System {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
-        std::fs::read(path).map_err(failed)
+        let bytes = std::fs::read(path).map_err(failed)?;
+        // Tokens and the caches of SSO are read through this too.
+        Ok(match str::from_utf8(&bytes) {
+            Ok(text) if aws_profiles::has_sections(text) => aws_profiles::normalize(text).into(),
+            _ => bytes,
+        })
     }
 }
 
