@@ -62,8 +62,14 @@ impl BuiltCaches {
         stamps.map(|(path, stamp)| (Input::at(Kind::Stamp, path, dirs), *stamp)).collect_large_map()
     }
 
-    fn is_seen_by_tool(&self, path: &Path) -> bool {
+    pub(super) fn is_seen_by_tool(&self, path: &Path) -> bool {
         self.paths.get(path).is_some_and(|looks| looks.by_tool)
+    }
+
+    /// Whether it is an intermediate file that the tool has neither named nor examined. Before
+    /// cargo 1.100, compilers also open the libraries of other builds, whose names have hashes.
+    pub(super) fn is_private_to_jobs(&self, path: &Path) -> bool {
+        self.is_intermediate(path) && !self.is_seen_by_tool(path) && !has_hash(path)
     }
 
     /// Whether the tool has examined a path, or something below it.
