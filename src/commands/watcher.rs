@@ -34,6 +34,7 @@ mod processes;
 mod reads;
 mod resolve;
 mod results;
+mod strays;
 pub(super) mod terminal;
 mod test_file;
 mod toolchain;
@@ -65,6 +66,7 @@ use self::precompiled::Precompiled;
 use self::processes::{Processes, UnitId};
 use self::results::go::GoResults;
 use self::results::ruff::RuffResults;
+use self::strays::FoundByCompilers;
 use self::test_file::OfTestFile;
 use self::toolchain::Toolchain;
 use self::versions::Version;
@@ -122,6 +124,7 @@ pub(super) struct Watcher<'a> {
     ruff: RuffResults,
     guests: Guests,
     leftovers: Leftovers,
+    found_by_compilers: FoundByCompilers,
     locking: Locking,
     /// The files whose times a generator such as `cmake` has compared.
     compared: BTreeSet<PathBuf>,
@@ -272,6 +275,8 @@ struct ChangedPath {
     letter: u8,
     /// Whether the first change has opened it for writing, which follows a symlink.
     was_opened: bool,
+    /// Whether that has kept a mode that a new file would not have got.
+    has_former_mode: bool,
 }
 
 /// An existing file in a build tool's cache, or one whose time a build tool asked for.
@@ -309,6 +314,7 @@ impl<'a> Watcher<'a> {
             ruff: RuffResults::default(),
             guests: Guests::default(),
             leftovers: Leftovers::default(),
+            found_by_compilers: FoundByCompilers::new(),
             locking: Locking::default(),
             compared: BTreeSet::new(),
             timed: FastSet::default(),

@@ -132,7 +132,7 @@ pub(super) fn default_acl(_: &std::path::Path) -> Option<Vec<u8>> {
 }
 
 /// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
-fn umask() -> u32 {
+pub(in crate::commands) fn umask() -> u32 {
     if let Some(bits) = told_umask("self") {
         return bits;
     }

@@ -20,7 +20,7 @@ pub(crate) enum Doubt {
     PartlyUpdated(String),
     /// It used the bytecode of this source, and might have failed if it had compiled that.
     HiddenWarning(String),
-    /// A build script used or kept this path, which an earlier run had left.
+    /// A build script or macro used or kept this path, which an earlier run had left.
     Leftover(String),
     /// Its runner has taken the result of a test from its own cache.
     SkippedTest,
@@ -53,7 +53,7 @@ impl fmt::Display for Doubt {
                 write!(f, "the bytecode of {file} hides a warning, and warnings may be errors")
             }
             Self::Leftover(path) => {
-                write!(f, "an earlier run has left {path} for a build script; {cure}")
+                write!(f, "an earlier run has left {path} for a build script or macro; {cure}")
             }
             Self::SkippedTest => write!(
                 f,

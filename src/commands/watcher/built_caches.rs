@@ -66,12 +66,6 @@ impl BuiltCaches {
         self.paths.get(path).is_some_and(|looks| looks.by_tool)
     }
 
-    /// Whether it is an intermediate file that the tool has neither named nor examined. Before
-    /// cargo 1.100, compilers also open the libraries of other builds, whose names have hashes.
-    pub(super) fn is_private_to_jobs(&self, path: &Path) -> bool {
-        self.is_intermediate(path) && !self.is_seen_by_tool(path) && !has_hash(path)
-    }
-
     /// Whether the tool has examined a path, or something below it.
     fn is_used_by_tool(&self, dir: &Path) -> bool {
         let mut below = self.paths.range(dir.to_owned()..).take_while(|it| it.0.starts_with(dir));
@@ -89,9 +83,12 @@ impl BuiltCaches {
         dirs.any(|dir| self.is_used_by_tool(dir))
     }
 
-    /// Whether it is a directory that a clean build of the same jobs has too.
-    pub(super) fn is_dir_of_job(&self, path: &Path) -> bool {
-        path.is_dir() && (self.is_of_used_job(path) || self.holds_used_job(path))
+    /// Whether it is a directory that the tool makes for a job that it has examined.
+    pub(super) fn is_made_for_job(&self, path: &Path) -> bool {
+        let is_for_script = path.ends_with("out")
+            && path.parent().is_some_and(|job| has_hash(job) && self.is_used_by_tool(job));
+        let is_for_jobs = self.is_intermediate(path) || self.is_above_jobs(path);
+        is_for_jobs && (is_for_script || self.is_used_by_tool(path)) && path.is_dir()
     }
 
     fn holds_used_job(&self, path: &Path) -> bool {
@@ -187,12 +184,16 @@ impl Watcher<'_> {
         let (by_tool, by_other) = (self.is_owner(), self.is_other_program());
         let is_read = exposure == Exposure::Content;
         let compiles = self.processes.traits().compiles || !by_tool && !by_other;
-        let is_source = is_read && compiles && !self.built_caches.is_intermediate(path);
+        let is_intermediate = self.built_caches.is_intermediate(path);
+        let is_source = is_read && compiles && !is_intermediate;
+        if is_intermediate && !by_tool && !by_other {
+            self.note_look_of_compiler(path, exposure);
+        }
         // A build script is itself in the cache. For compilers, the tool tracks intermediate files.
         if is_source || is_read && !by_tool && !compiles {
             self.processes.add_use(|| Use::Built(path.into()));
         }
-        if by_other && !self.built_caches.is_intermediate(path) && !exists(path) {
+        if by_other && !is_intermediate && !exists(path) {
             self.processes.add_use(|| Use::Missing(path.into()));
         }
 

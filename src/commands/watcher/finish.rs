@@ -169,7 +169,7 @@ impl Watcher<'_> {
         self.rules.settle();
         self.check_trusted_files()?;
         self.note_remaining_leftovers();
-        self.note_readers_of_leftovers();
+        self.note_strays();
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = self.direct_inputs()?;
         let temporary = self.free_temporary_paths();

@@ -5,6 +5,7 @@
 //! the cache. A replay changes nothing in a cache, so what was there and has been changed must also
 //! still be as it was left.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -145,13 +146,20 @@ impl Watcher<'_> {
     /// The inputs for what guests have found.
     pub(super) fn inputs_of_guests(&self) -> Result<Inputs, Unrecordable> {
         let (dirs, mut inputs) = (&self.question.dirs, Inputs::new());
+        let scripts = LazyCell::new(|| self.kept_scripts());
         for (path, found) in &self.guests.found {
             let (at, existed) = (|kind| Input::at(kind, path, dirs), found.kind != Kind::Existence);
             let is_changed = self.is_own_work(path);
             if !is_changed && !found.version.is_same(Version::of_entry(&self.stat.of(path))) {
                 return Err(Unrecordable::ChangedDuringRun(path.clone()));
             }
-            if self.built_caches.is_dir_of_job(path) {
+            // A clean build of the same jobs has such a directory too.
+            let caches = &self.built_caches;
+            if caches.is_made_for_job(path)
+                || caches.is_of_used_job(path)
+                    && path.is_dir()
+                    && self.is_provided_for_jobs(path, &scripts)
+            {
                 continue;
             }
             inputs.extend((is_changed && existed).then(|| at(Kind::Stamp).now(dirs)));

@@ -1,22 +1,21 @@
-//! Notices that a build script or macro uses or keeps what an earlier run has left in a cache.
+//! Notices that a build script uses or keeps what an earlier run has left in its directory.
 //!
-//! Its tool empties no directory there, so the job may succeed where it would fail in a clean
-//! build. The answer is then in doubt, and the job's outputs get no origin.
+//! Its tool does not empty that directory, so the script may succeed where it would fail in a clean
+//! build. The answer is then in doubt, and the script's outputs get no origin.
 
 use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Derived, Exposure, Watcher, exists};
+use super::{Exposure, Watcher, exists};
 use crate::commands::key::input;
-use crate::commands::workspace::origins::Origin;
 use crate::observe::Change;
 
 #[derive(Default)]
 pub(super) struct Leftovers {
     /// The directories that a script makes if they are missing, and the files that it removes.
     renewed: HashSet<PathBuf>,
-    /// The first one that a script has used or kept.
+    /// The first one that a script has used or kept, or that a compiler has come across.
     pub(super) used: Option<PathBuf>,
 }
 
@@ -75,29 +74,6 @@ impl Watcher<'_> {
                 self.leftovers.used.get_or_insert(path);
                 self.processes.units[unit].is_tainted = true;
             }
-        }
-    }
-
-    /// Looks for the jobs that have read an intermediate file of a job that the tool has replaced
-    /// or does not know. A later run that skips them would not notice that this file is outdated.
-    pub(super) fn note_readers_of_leftovers(&mut self) {
-        let caches = &self.built_caches;
-        let is_kept = |path: &Path| caches.is_seen_by_tool(path) && !self.is_own_change(path);
-        let recipe = |derived: &Derived| match derived.origin {
-            Some(Origin::Built(recipe)) => Some(recipe),
-            _ => None,
-        };
-        let kept = self.derived.iter().filter(|(path, _)| is_kept(path));
-        let kept_recipes: HashSet<_> = kept.filter_map(|(_, derived)| recipe(derived)).collect();
-        let mut readers = Vec::new();
-        for (path, derived) in &self.derived {
-            let is_of_kept_job = recipe(derived).is_some_and(|it| kept_recipes.contains(&it));
-            if caches.is_private_to_jobs(path) && !is_of_kept_job {
-                readers.extend(&derived.readers);
-            }
-        }
-        for unit in readers {
-            self.processes.taint_unit(unit);
         }
     }
 

@@ -92,7 +92,9 @@ pub(super) struct Unit<'a> {
     pub(super) runs_built_program: bool,
     /// Whether that was a test, which its tool never skips.
     pub(super) is_test: bool,
-    /// The directory that `job_folder` names, if it is a build script.
+    /// The directory that `job_folder` names. cargo gives it to all jobs of a package.
+    pub(super) given_folder: Option<PathBuf>,
+    /// The same, if it is a build script.
     pub(super) script_folder: Option<PathBuf>,
     /// The directory of the package for which cargo has started it.
     pub(super) package: Option<PathBuf>,
@@ -357,7 +359,16 @@ impl<'a> Processes<'a> {
         self.last_changes.get(path).is_some_and(|it| self.ancestors(it.unit).any(|it| it == unit))
     }
 
-    /// The same for any change of it.
+    /// Whether a path was changed last by another job than the current one, and by no build script.
+    pub(super) fn is_changed_by_other_job(&self, path: &Path) -> bool {
+        self.last_changes.get(path).is_some_and(|change| {
+            let mut around = self.ancestors(change.unit);
+            self.units[change.unit].tool.is_none()
+                && !around.any(|it| it == self.unit() || self.units[it].script_folder.is_some())
+        })
+    }
+
+    /// The same as [`Self::is_changed_within`], for any change of it.
     pub(super) fn is_ever_changed_within(&self, path: &Path, unit: UnitId) -> bool {
         let Some(change) = self.last_changes.get(path) else { return false };
         let changers = change.earlier.iter().chain([&change.unit]);

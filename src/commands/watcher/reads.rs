@@ -353,6 +353,7 @@ impl Watcher<'_> {
             self.note_listing_by_guest(dir);
         }
         self.note_listed_leftovers(dir);
+        self.note_listing_of_compiler(dir);
         let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
         if searched.any(|it| it == dir)
             || self.is_listing_for_compiler(dir)

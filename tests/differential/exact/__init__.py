@@ -27,6 +27,7 @@ from .scripts import Scripts
 from .searches import Searches
 from .settings import Settings
 from .sources import Sources
+from .strays import Strays
 from .target import Target
 from .times import Times
 from .unseen import Unseen
@@ -39,5 +40,5 @@ __all__ = [
     "Adopted", "Beside", "Caches", "Directories", "Flags", "Forgiven", "GoResults", "Guests",
     "Hosts", "InnerTools", "Kept", "Moments", "Neighbors", "OtherJobs", "Outside", "OwnWork",
     "Paths", "Processes", "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Settings",
-    "Sources", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
+    "Sources", "Strays", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
 ]

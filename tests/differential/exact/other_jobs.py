@@ -4,11 +4,10 @@ from .support import Case, crate, needs
 from .warm import EXPECTS_GOOD, TEST, build_script
 
 OUT_DIR = 'std::path::Path::new(&std::env::var("OUT_DIR").unwrap())'
-COMPILER_OUT = 'std::env::args().skip_while(|it| it != "--out-dir").nth(1).unwrap()'
 FEATURE = "[features]\nextra = []\n"
 
 
-class OtherJobs(Case):
+class WarmCase(Case):
     def assert_not_shared(self, files):
         """The tests pass here, also without running the script. From nothing they fail."""
         self.passes(TEST)
@@ -17,6 +16,8 @@ class OtherJobs(Case):
         self.prepare("cp ../first/Cargo.lock .")
         self.assert_fails_as_bare(f"{TEST} --lib")
 
+
+class OtherJobs(WarmCase):
     def check_stale_copy(self, path):
         script = build_script(f"""{{ let copy = {path};
 if !copy.exists() {{ std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
@@ -40,35 +41,6 @@ std::fs::read_to_string(copy).unwrap() }}""")
     @needs("cargo")
     def test_a_script_keeps_a_file_in_a_directory_of_its_own(self):
         self.check_stale_copy('std::path::Path::new("target/debug/kept/copy")')
-
-    def check_stale_copy_of_macro(self, path):
-        files = crate({
-            "mac/Cargo.toml": '[package]\nname = "mac"\nedition = "2021"\n[lib]\nproc-macro = true',
-            "mac/src/lib.rs": f"""use proc_macro::TokenStream;
-#[proc_macro] pub fn number(_: TokenStream) -> TokenStream {{ let copy = {path};
-if !std::fs::exists(&copy).unwrap() {{ std::fs::copy("number", &copy).unwrap(); }}
-std::fs::read_to_string(copy).unwrap().parse().unwrap() }}\n""",
-            "build.rs": 'fn main() { println!("cargo::rerun-if-changed=build.rs") }',
-            "src/lib.rs": """const _: &str = include_str!("../number");
-#[test] fn probe() { assert_eq!(mac::number!(), 1) }\n""",
-            "number": "1",
-        }, '[dependencies]\nmac.path = "mac"\n')
-        self.checkout(files)
-        self.passes(TEST)
-        self.write({"number": "2"})
-        self.assert_not_shared(files | {"number": "2"})
-
-    @needs("cargo")
-    def test_a_macro_keeps_a_file_beside_the_outputs_of_its_compiler(self):
-        self.check_stale_copy_of_macro(f'{COMPILER_OUT} + "/../copy"')
-
-    @needs("cargo")
-    def test_a_macro_keeps_a_file_among_the_outputs_of_its_compiler(self):
-        self.check_stale_copy_of_macro(f'{COMPILER_OUT} + "/copy"')
-
-    @needs("cargo")
-    def test_a_macro_keeps_a_file_in_the_directory_of_the_script(self):
-        self.check_stale_copy_of_macro(f'{OUT_DIR}.join("copy")')
 
     @needs("cargo")
     def test_a_script_finds_the_output_of_a_dependency_with_other_features(self):

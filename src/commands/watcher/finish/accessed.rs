@@ -32,6 +32,7 @@ impl Watcher<'_> {
             inputs.extend(self.input_for(path, accessed));
         }
         inputs.extend(self.places_of_blind_writes());
+        inputs.extend(self.overwritten_modes());
         inputs.extend(self.overwritable_files());
         inputs.extend(self.fixed_temporary_paths());
         inputs.extend(self.parents_of_changes(|_| true));
@@ -91,6 +92,24 @@ impl Watcher<'_> {
         })
     }
 
+    /// The overwritten files that have kept an unusual mode, which the command may have needed or
+    /// passed on. A replay compares the modes of those that it restores.
+    fn overwritten_modes(&self) -> impl Iterator<Item = (Input, Digest)> {
+        let counts = |path: &Path| match self.rules.kind(path) {
+            PathKind::Ordinary if self.rules.is_restored(path) => !exists(path),
+            PathKind::Ordinary => self.is_own_download(path),
+            PathKind::Temporary => true,
+            PathKind::Cache(_) | PathKind::Ignored => false,
+        };
+        let kept = self.changed.iter().filter(move |(path, it)| it.has_former_mode && counts(path));
+        kept.map(|(path, it)| (Input::at(Kind::State, path, &self.question.dirs), it.before))
+    }
+
+    /// Whether it is in `~/.cache`, but of no known tool, which would make what it needs there.
+    pub(super) fn is_own_download(&self, path: &Path) -> bool {
+        self.rules.is_download(path) && !self.is_download_of_tool(path)
+    }
+
     /// That files can be written, where their former modes are no inputs. A replay checks this by
     /// itself, but a verdict does not.
     fn overwritable_files(&self) -> impl Iterator<Item = (Input, Digest)> {
@@ -128,6 +147,7 @@ impl Watcher<'_> {
         is_wanted: impl Fn(&Path) -> bool,
     ) -> impl Iterator<Item = (Input, Digest)> {
         let counts = |path: &Path, was_absent: bool| match self.rules.kind(path) {
+            PathKind::Ordinary if self.is_own_download(path) => true,
             PathKind::Ordinary if exists(path) => {
                 self.rules.is_restored(path) && !self.question.is_implicit()
             }

@@ -185,7 +185,7 @@ impl Watcher<'_> {
 
     /// Whether a recipe is of a tool that builds into its own cache. A copy of `target` that a
     /// makefile has made says nothing about the sources here.
-    fn is_made_by_owner(&self, recipe: u32) -> bool {
+    pub(in crate::commands::watcher) fn is_made_by_owner(&self, recipe: u32) -> bool {
         let recipe = self.origins.recipes.recipes.get(recipe as usize);
         let mut profiles = self.question.project.profiles().iter();
         recipe.is_some_and(|recipe| {

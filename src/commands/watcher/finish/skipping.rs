@@ -112,7 +112,7 @@ impl Watcher<'_> {
     fn is_in_scratch_place(&self, path: &Path) -> bool {
         match self.rules.kind(path) {
             PathKind::Temporary => !self.rules.is_temporary_root(path),
-            PathKind::Ordinary => self.rules.is_download(path) && !self.is_download_of_tool(path),
+            PathKind::Ordinary => self.is_own_download(path),
             _ => false,
         }
     }

@@ -133,6 +133,9 @@ impl<'a> Processes<'a> {
             self.always_runs.take().or_else(|| tool.profile.always_runs_with(&[], &value));
         let folder = tool.build.job_folder.as_deref().and_then(value).map(Path::new);
         let beside = folder.and_then(|it| it.parent()?.canonicalize().ok());
+        if let (Some(beside), Some(name)) = (&beside, folder.and_then(Path::file_name)) {
+            self.units[unit].given_folder.get_or_insert_with(|| beside.join(name));
+        }
         self.job_folders.extend(beside.map(|beside| ((owner, beside), unit)));
         self.units[unit].is_test |= is_test;
         if self.units[unit].package.is_none() && has_cache {

@@ -1,0 +1,140 @@
+"""A job needs a file, a directory or a mode that only an earlier run has provided."""
+
+import tempfile
+
+from .other_jobs import OUT_DIR, WarmCase
+from .support import crate, needs
+from .warm import TEST, crate_with_script
+
+COMPILER_OUT = 'std::env::args().skip_while(|it| it != "--out-dir").nth(1).unwrap()'
+WRITES = '#[proc_macro] pub fn note(name: TokenStream) -> TokenStream {\n' \
+    'fs::write(out().join(name.to_string()), "1").unwrap(); TokenStream::new() }'
+MAKES_EXECUTABLE = """std::fs::set_permissions(&tool,
+std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();"""
+
+
+def crate_with_macros(macros, files):
+    """`value!()` gives the number that its body, the last line of `macros`, computes."""
+    *others, body = macros
+    source = f"""#![allow(unused)] use proc_macro::TokenStream; use std::fs;
+fn out() -> std::path::PathBuf {{ {OUT_DIR}.into() }}
+{"".join(others)}
+#[proc_macro] pub fn value(_: TokenStream) -> TokenStream {{
+{{ {body} }}.to_string().parse().unwrap() }}\n"""
+    return crate({
+        "mac/Cargo.toml": '[package]\nname = "mac"\nedition = "2021"\n[lib]\nproc-macro = true',
+        "mac/src/lib.rs": source,
+        "build.rs": 'fn main() { println!("cargo::rerun-if-changed=build.rs") }',
+    } | files, '[dependencies]\nmac.path = "mac"\n')
+
+
+def expects(value, before=""):
+    return {"src/lib.rs": f"{before}\n#[test] fn probe() {{ assert_eq!(mac::value!(), {value}) }}"}
+
+
+class Strays(WarmCase):
+    def check_edit(self, files, edit):
+        self.checkout(files)
+        self.passes(f"{TEST} --lib probe")
+        self.write(edit)
+        self.assert_not_shared(files | edit)
+
+    def check_stale_copy(self, path):
+        body = f"""let copy = {path};
+if !fs::exists(&copy).unwrap() {{ fs::copy("number", &copy).unwrap(); }}
+fs::read_to_string(copy).unwrap()"""
+        files = expects(1, 'const _: &str = include_str!("../number");') | {"number": "1"}
+        self.check_edit(crate_with_macros([body], files), {"number": "2"})
+
+    @needs("cargo")
+    def test_a_macro_keeps_a_file_beside_the_outputs_of_its_compiler(self):
+        self.check_stale_copy(f'{COMPILER_OUT} + "/../copy"')
+
+    @needs("cargo")
+    def test_a_macro_keeps_a_file_among_the_outputs_of_its_compiler(self):
+        self.check_stale_copy(f'{COMPILER_OUT} + "/copy"')
+
+    @needs("cargo")
+    def test_a_macro_keeps_a_file_in_the_directory_of_the_script(self):
+        self.check_stale_copy('out().join("copy-0123456789abcdef")')
+
+    @needs("cargo")
+    def test_a_macro_reads_its_file_and_writes_it_again(self):
+        body = """let file = out().join("one"); let text = fs::read_to_string(&file).unwrap();
+fs::write(file, &text).unwrap(); text"""
+        self.check_edit(crate_with_macros([WRITES, body], expects(1, "mac::note!(one);")),
+                        expects(1))
+
+    @needs("cargo")
+    def test_a_macro_only_lists_or_examines_a_file(self):
+        for name, body in [("lists", "fs::read_dir(out()).unwrap().count()"),
+                           ("examines", 'u8::from(out().join("one").exists())')]:
+            with self.subTest(name):
+                self.base /= name
+                files = crate_with_macros([WRITES, body], expects(1, "mac::note!(one);"))
+                self.check_edit(files, expects(1))
+                self.base = self.base.parent
+
+    @needs("cargo")
+    def test_a_job_includes_what_a_macro_has_written_for_another_target(self):
+        files = crate_with_macros([WRITES, "0"], {
+            "src/main.rs": "mac::note!(one); fn main() {}",
+            "src/lib.rs": """#[test] fn probe() {
+assert_eq!(include!(concat!(env!("OUT_DIR"), "/one")), 1) }""",
+        })
+        self.checkout(files)
+        self.passes("cargo build -q")
+        self.assert_not_shared(files)
+
+    @needs("cargo")
+    def test_a_test_needs_a_directory_that_it_made_before_an_edit(self):
+        makes = "std::fs::create_dir_all(dir).unwrap();"
+        test = f"""#[test] fn probe() {{ let dir = concat!(env!("OUT_DIR"), "/dir"); {makes}
+std::fs::write(format!("{{dir}}/file"), "").unwrap() }}"""
+        self.check_edit(crate_with_script("") | {"src/lib.rs": test},
+                        {"src/lib.rs": test.replace(makes, "")})
+
+    @needs("cargo")
+    def test_what_a_kept_script_has_made_is_no_stray(self):
+        script = f"""let dir = {OUT_DIR}.join("dir"); std::fs::create_dir_all(&dir).unwrap();
+std::fs::write(dir.join("one"), "1").unwrap();"""
+        body = 'fs::read_dir(out()).unwrap().count()'
+        includes = 'const _: u8 = include!(concat!(env!("OUT_DIR"), "/dir/one"));'
+        files = crate_with_macros([body], expects(1, includes))
+        self.checkout(files | {"build.rs": crate_with_script(script)["build.rs"]})
+        self.passes(TEST)
+        self.write(expects("2 - 1", includes))
+        self.passes(TEST)
+        self.assertTrue(self.is_green(TEST))
+
+    @needs("cargo")
+    def test_a_script_overwrites_a_file_that_it_made_executable_before_an_edit(self):
+        writes = f'let tool = {OUT_DIR}.join("tool"); std::fs::write(&tool, "#!/bin/sh").unwrap();'
+        test = {"src/lib.rs": """#[test] fn probe() {
+std::process::Command::new(concat!(env!("OUT_DIR"), "/tool")).status().unwrap(); }"""}
+        self.check_edit(crate_with_script(writes + MAKES_EXECUTABLE) | test,
+                        crate_with_script(writes) | test)
+
+    @needs("make")
+    def test_an_overwritten_file_keeps_its_mode(self):
+        temporary = self.enterContext(tempfile.TemporaryDirectory())
+        (self.base / "home/.cache/app").mkdir(parents=True)
+        self.env["HOME"] = str(self.base / "home")
+        for name, tool, then in [("temporary", f"{temporary}/tool", ""),
+                                 ("home", "~/.cache/app/tool", ""),
+                                 ("removed", "./tool", "&& rm tool")]:
+            with self.subTest(name):
+                self.checkout({"Makefile": f"test:\n\techo true >{tool} && {tool} {then}\n"}, name)
+                self.prepare(f"touch {tool}; chmod +x {tool}")
+                self.passes("make test")
+                self.prepare(f"rm -f {tool}")
+                self.assert_fails_as_bare("make test")
+
+    @needs("make")
+    def test_a_write_needs_its_directory_in_the_cache_of_the_home(self):
+        (self.base / "home/.cache/app").mkdir(parents=True)
+        self.env["HOME"] = str(self.base / "home")
+        self.checkout({"Makefile": "test:\n\techo 1 >~/.cache/app/log\n"})
+        self.passes("make test")
+        self.prepare("rm -r ~/.cache/app")
+        self.assert_fails_as_bare("make test")
