@@ -27,13 +27,13 @@ impl Watcher<'_> {
     /// Notes that a compiler's job accesses an intermediate path.
     pub(super) fn note_look_of_compiler(&mut self, path: &Path, exposure: Exposure) {
         let Ok(entry) = self.stat.of(path) else { return };
+        let job = self.processes.unit();
         // A compiler examines the files that it is about to overwrite.
         let may_be_output =
-            entry.is_file() && exposure < Exposure::Content && !self.is_in_given_folder(path);
+            entry.is_file() && exposure < Exposure::Content && !self.is_in_given_folder(path, job);
         if may_be_output || is_library(path) || self.built_caches.is_made_for_job(path) {
             return;
         }
-        let job = self.processes.unit();
         if !self.is_own_work(path) {
             self.found_by_compilers.insert((path.to_owned(), job));
         } else if self.processes.is_changed_by_other_job(path) {
@@ -44,7 +44,8 @@ impl Watcher<'_> {
     /// The same for the entries of a listed directory. A compiler lists those of its libraries by
     /// itself, so this looks only where build scripts write.
     pub(super) fn note_listing_of_compiler(&mut self, dir: &Path) {
-        if !self.is_owner() && !self.is_other_program() && self.is_in_given_folder(dir) {
+        let is_compiler = !self.is_owner() && !self.is_other_program();
+        if is_compiler && self.is_in_given_folder(dir, self.processes.unit()) {
             for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
                 self.note_look_of_compiler(&entry.path(), Exposure::Existence);
             }
@@ -55,7 +56,11 @@ impl Watcher<'_> {
     pub(super) fn note_strays(&mut self) {
         let scripts = self.kept_scripts();
         for (path, job) in std::mem::take(&mut self.found_by_compilers) {
-            if !self.is_provided_for_jobs(&path, &scripts) {
+            // lld opens the program that it is about to replace.
+            let is_output = self.built_caches.is_seen_by_tool(&path)
+                && self.is_own_work(&path)
+                && !self.is_in_given_folder(&path, job);
+            if !is_output && !self.is_provided_for_jobs(&path, &scripts) {
                 self.processes.taint_unit(job);
                 self.leftovers.used.get_or_insert(path);
             }
@@ -94,9 +99,8 @@ impl Watcher<'_> {
             || input::walk(path).into_iter().flatten().any(|entry| is_of_script(entry.path()))
     }
 
-    fn is_in_given_folder(&self, path: &Path) -> bool {
-        let folder = &self.processes.units[self.processes.unit()].given_folder;
-        folder.as_ref().is_some_and(|it| path.starts_with(it))
+    fn is_in_given_folder(&self, path: &Path, job: UnitId) -> bool {
+        self.processes.units[job].given_folder.as_ref().is_some_and(|it| path.starts_with(it))
     }
 }
 
