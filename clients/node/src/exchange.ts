@@ -359,10 +359,12 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    if (!this.isMemoised || !this.#isRefresh) return answer;
+    // The node replaces only the answer under the present key.
+    const isRenewal = answer.id !== null && this.#tool.options.maxAge !== undefined;
+    if (!this.isMemoised || !(this.#isRefresh || isRenewal)) return answer;
     try {
       // The node takes that for a failed refresh, and keeps the old answer.
-      if (this.#hasGivenUp) await this.#forget();
+      if (this.#isRefresh && this.#hasGivenUp) await this.#forget();
       await this.#forgetFormer();
     } catch (error) {
       const { name } = this.#tool;

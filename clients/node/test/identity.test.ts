@@ -390,6 +390,21 @@ test("answers of version 0.1 are used from tapes, and from the node on request",
   await warnings();
 });
 
+test("a renewed answer of version 0.1 does not come back", async () => {
+  const paid = () => ran.push(0);
+  const hash = createHash("sha256").update(String(paid)).digest("hex").slice(0, 32);
+  const identity = `node:identity.test ${hash}`;
+  const former = tool("aged", paid, { observed: true, version: 0, identity, key: null });
+  const present = tool("aged", paid, { observed: true });
+  process.env.EVALMESH_OLD_ANSWERS = "1";
+
+  const first = await former();
+  equal(await present.options({ maxAge: 3600 })(), first);
+  equal(await present.options({ maxAge: 0 })(), first + 1);
+  await rejects(former.options({ policy: "replay" })(), { kind: "missing" });
+  await warnings();
+});
+
 test("the value of a parameter such as `password` is not on a tape", async () => {
   const options = { observed: true, tape: "login.jsonl" };
   await tool("login", (_, user: string, password: string) => user < password, options)("a", "pw1");

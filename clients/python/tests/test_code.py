@@ -343,6 +343,20 @@ def test_answers_of_the_former_keys_are_used_on_request(monkeypatch):
     assert present.forget() and present() != paid
 
 
+def test_a_renewed_answer_of_a_former_key_does_not_come_back(monkeypatch):
+    def function() -> int:
+        return random.getrandbits(60)
+
+    identity = f"python:{__name__}.{function.__qualname__}"
+    former = tool(observed=True, version=1, identity=identity)(function)
+    paid, present = former(), tool(observed=True, version=1)(function)
+    monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
+    assert present.options(max_age=3600)() == paid
+    assert present.options(max_age=0)() != paid
+    with pytest.raises(evalmesh.Missing):
+        former.options(policy="replay")()
+
+
 def test_a_miss_under_the_former_key_lets_the_caller_be_cached(monkeypatch):
     monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
     inner = tool(observed=True, name="new_inner")(lambda: random.getrandbits(60))
