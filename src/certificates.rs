@@ -1,4 +1,4 @@
-//! The ciphers of TLS, and the certificates that HTTPS clients trust.
+//! The ciphers of TLS, the certificates that HTTPS clients trust, and when they use no proxy.
 
 use std::sync::Arc;
 
@@ -36,4 +36,31 @@ fn root_certificates() -> RootCerts {
         tracing::warn!(file = %path.display(), "{CERTIFICATES_VAR} names no file of certificates");
     }
     RootCerts::new_with_certs(&certificates)
+}
+
+/// Whether `NO_PROXY` has a prefix of this host that ends with a dot, such as `192.168.`. ureq
+/// handles all other entries, but takes such a one for a whole name.
+pub(crate) fn has_prefix_in_no_proxy(host: &str) -> bool {
+    let list = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy"));
+    list.is_ok_and(|list| has_prefix_in(&list, host))
+}
+
+fn has_prefix_in(list: &str, host: &str) -> bool {
+    let host = host.to_ascii_lowercase();
+    let mut entries = list.split(',').map(|entry| entry.trim().to_ascii_lowercase());
+    entries.any(|entry| entry.ends_with('.') && host.starts_with(&entry))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_entry_that_ends_with_a_dot_is_a_prefix() {
+        for (host, expected) in
+            [("192.168.7.7", true), ("Models.lan", true), ("10.0.0.12", false), ("a.b", false)]
+        {
+            assert_eq!(has_prefix_in("10.0.0.1,192.168., models.,,.", host), expected, "{host}");
+        }
+    }
 }

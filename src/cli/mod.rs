@@ -80,6 +80,7 @@ use self::serving::cache;
 use self::serving::dashboard;
 use self::serving::tape;
 pub use self::version::main_with_commit;
+use crate::node::config::parse_size;
 
 /// A peer-to-peer, content-addressed cache that also computes: for commands, agents' tools, wasm
 /// and GPU programs.
@@ -434,11 +435,6 @@ fn make_undumpable() {
     crate::evaluator::wasm::open_page_map();
     // This fails only for an invalid argument.
     let _ = rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable);
-}
-
-/// Parses a size: bytes, or a number with a unit.
-fn parse_size(text: &str) -> Result<u64, String> {
-    text.parse::<bytesize::ByteSize>().map(|size| size.as_u64())
 }
 
 #[cfg(test)]

@@ -65,7 +65,8 @@ impl Https {
             return Err(invalid());
         }
         // A proxy is another machine: it cannot reach this one's loopback interface.
-        let proxy = if is_loopback { None } else { ureq::Proxy::try_from_env() };
+        let is_direct = is_loopback || certificates::has_prefix_in_no_proxy(&host);
+        let proxy = if is_direct { None } else { ureq::Proxy::try_from_env() };
         let config = ureq::Agent::config_builder()
             .proxy(proxy)
             .tls_config(certificates::client_config())

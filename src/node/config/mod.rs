@@ -25,7 +25,9 @@ use tracing::{info, warn};
 use self::values::Values;
 pub(super) use self::values::default_name;
 #[cfg(feature = "cli")]
-pub(crate) use self::values::{accept_text, host_name, parse_budget, parse_name, size_text};
+pub(crate) use self::values::{
+    accept_text, host_name, parse_budget, parse_name, parse_size, size_text,
+};
 use super::builder::{NodeBuilder, StartError};
 #[cfg(feature = "wasm")]
 use crate::evaluator::wasm::{RemoteConfig, fetch_from};

@@ -83,3 +83,10 @@ fn a_size_is_written_exactly() {
         assert_eq!(values::parse_budget(&values::size_text(bytes)), Ok(bytes));
     }
 }
+
+#[test]
+fn a_size_may_have_any_space_before_its_unit() {
+    for text in ["2KiB", "2 KiB", "2\u{a0}KiB", "2\u{202f}KiB"] {
+        assert_eq!(values::parse_budget(text), Ok(2048), "{text:?}");
+    }
+}

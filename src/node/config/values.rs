@@ -137,7 +137,13 @@ pub(crate) fn parse_budget(word: &str) -> Result<u64, String> {
     if word == "unlimited" {
         return Ok(u64::MAX);
     }
-    parse::<bytesize::ByteSize>(word, "a size such as `20GiB`").map(|size| size.as_u64())
+    parse_size(word)
+}
+
+/// Parses bytes, or a number with a unit. Any kind of space may stand between the two.
+pub(crate) fn parse_size(word: &str) -> Result<u64, String> {
+    let word = word.replace(char::is_whitespace, " ");
+    parse::<bytesize::ByteSize>(&word, "a size such as `20GiB`").map(|size| size.as_u64())
 }
 
 /// The shortest exact form of a size.

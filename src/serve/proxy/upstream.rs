@@ -134,7 +134,7 @@ fn run(
 fn is_direct(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    is_loopback || uri.scheme_str() != Some("https")
+    is_loopback || uri.scheme_str() != Some("https") || certificates::has_prefix_in_no_proxy(host)
 }
 
 /// Passes a body on until it ends or nobody wants it.
