@@ -365,7 +365,7 @@ export class Exchange {
     try {
       // The node takes that for a failed refresh, and keeps the old answer.
       if (this.#isRefresh && this.#hasGivenUp) await this.#forget();
-      await this.#forgetFormer();
+      await this.#forgetFormer("write-only");
     } catch (error) {
       const { name } = this.#tool;
       warnOnce(`an older answer of \`${name}\` may outlive its refresh: ${messageOf(error)}`);
@@ -421,11 +421,12 @@ export class Exchange {
     }
     this.#parent = undefined;
     const hasForgotten = await this.#forget();
-    return (await this.#forgetFormer()) || hasForgotten;
+    return (await this.#forgetFormer("replay")) || hasForgotten;
   }
 
-  async #forgetFormer(): Promise<boolean> {
-    this.#former = this.question.former();
+  /** With `write-only` the answer counts as replaced, which holds on other members too. */
+  async #forgetFormer(policy: string): Promise<boolean> {
+    this.#former = this.question.former(policy);
     return this.#former !== undefined && (await this.#forget());
   }
 

@@ -114,11 +114,11 @@ export class Question {
   }
 
   /** The request for a node's answer of version 0.1. It may be stale, so it is not the default. */
-  former(): string | undefined {
+  former(policy = "replay"): string | undefined {
     const { identity, key, isMemoised, isShared } = this.#tool;
     if (!isMemoised || isShared) return undefined;
     if (this.#tape !== undefined || !process.env.EVALMESH_OLD_ANSWERS) return undefined;
-    return this.#with(identity.former, key ? [key.json] : [], { policy: "replay" });
+    return this.#with(identity.former, key ? [key.json] : [], { policy });
   }
 
   /** The identity and keys of version 0.1 as JSON, if the call has a tape. */

@@ -332,6 +332,6 @@ class Exchange(Lookup):
             if is_refresh and self._has_given_up:
                 # The node takes that for a failed refresh, and keeps the old answer.
                 await self._forget()
-            await self._forget_former()
+            await self._forget_former("write-only")
         except Error as error:
             warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")

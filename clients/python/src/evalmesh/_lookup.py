@@ -558,12 +558,13 @@ class Lookup:
             self._parent.pending.calls.discard(self)
             self._parent.pending.doubt = f"it forgets an answer of `{self.tool.name}`"
         self._parent = None
-        return await self._forget() | await self._forget_former()
+        return await self._forget() | await self._forget_former("replay")
 
-    async def _forget_former(self) -> bool:
+    async def _forget_former(self, policy: str) -> bool:
+        """With `write-only` the answer counts as replaced, which holds on other members too."""
         if not (former := self._former_request()):
             return False
-        request, self.request = self.request, former
+        request, self.request = self.request, former | {"policy": policy}
         try:
             return await self._forget()
         finally:
