@@ -28,6 +28,7 @@ mod locking;
 mod modes;
 mod mounts;
 pub(super) mod output;
+mod overwritten;
 mod precompiled;
 mod probes;
 mod processes;
@@ -62,6 +63,7 @@ use self::last_stat::LastStat;
 use self::leftovers::Leftovers;
 use self::locking::Locking;
 use self::output::Output;
+use self::overwritten::Overwritten;
 use self::precompiled::Precompiled;
 use self::processes::{Processes, UnitId};
 use self::results::go::GoResults;
@@ -125,6 +127,7 @@ pub(super) struct Watcher<'a> {
     guests: Guests,
     leftovers: Leftovers,
     found_by_compilers: FoundByCompilers,
+    overwritten: Overwritten,
     locking: Locking,
     /// The files whose times a generator such as `cmake` has compared.
     compared: BTreeSet<PathBuf>,
@@ -275,8 +278,6 @@ struct ChangedPath {
     letter: u8,
     /// Whether the first change has opened it for writing, which follows a symlink.
     was_opened: bool,
-    /// Whether that has kept a mode that a new file would not have got.
-    has_former_mode: bool,
 }
 
 /// An existing file in a build tool's cache, or one whose time a build tool asked for.
@@ -315,6 +316,7 @@ impl<'a> Watcher<'a> {
             guests: Guests::default(),
             leftovers: Leftovers::default(),
             found_by_compilers: FoundByCompilers::new(),
+            overwritten: Overwritten::default(),
             locking: Locking::default(),
             compared: BTreeSet::new(),
             timed: FastSet::default(),

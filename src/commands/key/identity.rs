@@ -1,5 +1,8 @@
 //! The attributes of a process, beside its variables, that change what programs do.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
 use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
@@ -115,9 +118,15 @@ pub(crate) fn is_new_mode(mode: u32) -> bool {
     mode == 0o666 & allowed || mode == 0o777 & allowed
 }
 
+/// The mode of a file, if it differs from the one that a new file gets.
+pub(crate) fn unusual_mode(path: &Path) -> Option<u32> {
+    let mode = path.metadata().ok().filter(std::fs::Metadata::is_file)?.mode() & 0o7777;
+    (mode != 0o666 & !umask()).then_some(mode)
+}
+
 /// The default ACL of a directory, which takes the place of the umask there.
 #[cfg(target_os = "linux")]
-pub(super) fn default_acl(dir: &std::path::Path) -> Option<Vec<u8>> {
+pub(super) fn default_acl(dir: &Path) -> Option<Vec<u8>> {
     let read = |into: &mut [u8]| rustix::fs::getxattr(dir, "system.posix_acl_default", into).ok();
     // An empty buffer asks for the length. Usually there is no such attribute.
     let mut acl = vec![0; read(&mut [])?];
@@ -127,12 +136,12 @@ pub(super) fn default_acl(dir: &std::path::Path) -> Option<Vec<u8>> {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn default_acl(_: &std::path::Path) -> Option<Vec<u8>> {
+pub(super) fn default_acl(_: &Path) -> Option<Vec<u8>> {
     None
 }
 
 /// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
-pub(in crate::commands) fn umask() -> u32 {
+fn umask() -> u32 {
     if let Some(bits) = told_umask("self") {
         return bits;
     }

@@ -106,6 +106,8 @@ const OTHER_COPY: &str = "whether other software is at ";
 /// Followed by a portable name.
 const WRITABLE: &str = "whether files can be written at ";
 /// Followed by a portable name.
+const OVERWRITTEN: &str = "the mode of a file that is written at ";
+/// Followed by a portable name.
 const USABLE_CACHE: &str = "whether a tool can keep files in ";
 /// Stands between two paths, neither of which can have two slashes in a row.
 const PATH_SEPARATOR: &[u8] = b" // ";
@@ -177,6 +179,11 @@ impl Input {
     /// That input as it was when a file was written, whatever mode the file has got since.
     pub(crate) fn written_file(path: &Path, dirs: &BaseDirs) -> (Self, Digest) {
         (Self::writable(path, dirs), of_property(&machine::Writable::default().encoded()))
+    }
+
+    /// As [`Self::writable`], together with the mode that the file then has.
+    pub(crate) fn overwritten(path: &Path, dirs: &BaseDirs) -> Self {
+        Self::new(Kind::Machine, [OVERWRITTEN.as_bytes(), &dirs.portable_name(path)].concat())
     }
 
     /// The input for whether a tool can keep files in a directory, which it makes if it is missing.

@@ -88,7 +88,13 @@ impl BuiltCaches {
         let is_for_script = path.ends_with("out")
             && path.parent().is_some_and(|job| has_hash(job) && self.is_used_by_tool(job));
         let is_for_jobs = self.is_intermediate(path) || self.is_above_jobs(path);
-        is_for_jobs && (is_for_script || self.is_used_by_tool(path)) && path.is_dir()
+        // There the tool examines whatever a compiler has read.
+        let is_below_out =
+            path.ancestors().skip(1).any(|it| it.ends_with("out") && self.is_intermediate(it));
+        is_for_jobs
+            && !is_below_out
+            && (is_for_script || self.is_used_by_tool(path))
+            && path.is_dir()
     }
 
     fn holds_used_job(&self, path: &Path) -> bool {
@@ -130,7 +136,7 @@ impl BuiltCaches {
 }
 
 /// Whether the name of a file has one of cargo's hashes.
-fn has_hash(path: &Path) -> bool {
+pub(super) fn has_hash(path: &Path) -> bool {
     const HASH_DIGITS: usize = 16;
     let is_hash = |it: &[u8]| it.len() == HASH_DIGITS && it.iter().all(u8::is_ascii_hexdigit);
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();

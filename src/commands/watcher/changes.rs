@@ -8,13 +8,11 @@
 //! later reads.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::{ChangedPath, Exposure, Watcher, exists, is_real_dir};
 use crate::commands::config::profile::Contents;
 use crate::commands::key::confinement;
-use crate::commands::key::identity::umask;
 use crate::commands::key::input;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
@@ -58,17 +56,15 @@ impl Watcher<'_> {
         if matches!(change, Change::SetAttributes | Change::SetOfLink) && !self.is_new(&resolved) {
             self.former_owners.entry(resolved.clone()).or_insert_with(|| Owner::of(&resolved));
         }
+        if change == Change::SetAttributes {
+            self.overwritten.on_new_mode(&resolved);
+        }
         if matches!(change, Change::Truncate | Change::Write) {
             self.reject_foreign_fifo(&resolved);
         }
         match change {
-            // The old content cannot matter, but the mode stays. Outside of a cache, that is left
-            // to `overwritten_modes`.
-            Change::Truncate => {
-                if self.kind(&resolved).is_built() && has_unusual_mode(&resolved) {
-                    self.track_access(&resolved, Exposure::Metadata);
-                }
-            }
+            // The old content cannot matter, but the mode stays.
+            Change::Truncate => self.note_overwriting(&resolved),
             // `unlink` reveals only that there was something to remove.
             Change::Remove => self.track_access(&resolved, Exposure::Existence),
             // It succeeds only because the directory is empty.
@@ -358,8 +354,7 @@ impl Watcher<'_> {
             }
             known => (input::of_state(path), known.map_or(Exposure::Nothing, |it| it.exposure)),
         };
-        let has_former_mode = was_opened && has_unusual_mode(path);
-        let changed = ChangedPath { before, exposure, letter, was_opened, has_former_mode };
+        let changed = ChangedPath { before, exposure, letter, was_opened };
         // This is the last chance to notice that another process edited what the command read.
         if self.accessed.get(path).is_some_and(|it| self.is_disturbed(path, it)) {
             self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
@@ -415,12 +410,6 @@ impl Watcher<'_> {
 /// Whether this process has write permission for a file or directory.
 fn may_write(path: &Path) -> bool {
     rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
-}
-
-/// Whether it is a file with another mode than a new one gets.
-fn has_unusual_mode(path: &Path) -> bool {
-    let is_unusual = |it: fs::Metadata| it.is_file() && it.mode() & 0o7777 != 0o666 & !umask();
-    path.symlink_metadata().is_ok_and(is_unusual)
 }
 
 fn is_nonempty_dir(path: &Path) -> bool {

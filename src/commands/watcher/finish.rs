@@ -39,6 +39,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+pub(super) use self::accessed::is_random;
 use self::listings::Listings;
 pub(in crate::commands) use self::skipping::{Skipping, Target};
 pub(in crate::commands) use self::written::Changed;
@@ -170,6 +171,7 @@ impl Watcher<'_> {
         self.check_trusted_files()?;
         self.note_remaining_leftovers();
         self.note_strays();
+        self.note_modes_kept_by_scripts();
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = self.direct_inputs()?;
         let temporary = self.free_temporary_paths();

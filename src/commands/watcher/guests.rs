@@ -49,6 +49,10 @@ impl Guests {
         self.found.contains_key(path)
     }
 
+    pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.found.keys()
+    }
+
     /// The files whose content counts.
     pub(super) fn files(&self) -> impl Iterator<Item = PathBuf> {
         let files = self.found.iter().filter(|(_, it)| it.kind == Kind::State && it.is_examined);
@@ -154,12 +158,7 @@ impl Watcher<'_> {
                 return Err(Unrecordable::ChangedDuringRun(path.clone()));
             }
             // A clean build of the same jobs has such a directory too.
-            let caches = &self.built_caches;
-            if caches.is_made_for_job(path)
-                || caches.is_of_used_job(path)
-                    && path.is_dir()
-                    && self.is_provided_for_jobs(path, &scripts)
-            {
+            if self.built_caches.is_made_for_job(path) || path.is_dir() && scripts.have_made(path) {
                 continue;
             }
             inputs.extend((is_changed && existed).then(|| at(Kind::Stamp).now(dirs)));

@@ -134,6 +134,7 @@ impl Watcher<'_> {
     /// the command. `path` must have been through `resolve`.
     pub(super) fn track_access(&mut self, path: &Path, exposure: Exposure) {
         let (kind, targets) = (self.kind(path), self.processes.tool().map(|it| it.build.targets));
+        self.overwritten.on_access(path);
         let is_time_of_target =
             targets == Some(Targets::Anywhere) && exposure == Exposure::Metadata;
         if is_time_of_target && kind != PathKind::Ignored && !self.rules.is_bookkeeping(path) {

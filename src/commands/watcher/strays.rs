@@ -7,21 +7,40 @@
 //! Invariant: a job that has come across a stray leaves no origin. If an earlier run has left that
 //! stray, the answer is in doubt too.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
+use super::built_caches::has_hash;
 use super::processes::UnitId;
 use super::{Exposure, Watcher};
 use crate::commands::config::patterns::any_matches;
-use crate::commands::key::input;
 use crate::commands::workspace::origins::Origin;
 
 /// The intermediate paths of earlier runs that compilers have found, each with its job.
 pub(super) type FoundByCompilers = BTreeSet<(PathBuf, UnitId)>;
 
-/// The recipes of the build scripts that the tool has taken for up to date.
-pub(super) struct KeptScripts(HashSet<u32>);
+/// The directories of the build scripts that the tool has taken for up to date, each with the time
+/// at which its script had ended.
+pub(super) struct KeptScripts(HashMap<PathBuf, SystemTime>);
+
+impl KeptScripts {
+    /// Whether one of them has made this path as it is. A script with an origin has left only its
+    /// own work in its directory, so that is whatever is no younger than its end.
+    pub(super) fn have_made(&self, path: &Path) -> bool {
+        let Some(ended) = path.ancestors().find_map(|dir| self.0.get(dir)) else { return false };
+        let Ok(entry) = path.symlink_metadata() else { return false };
+        let since_1970 = Duration::new(
+            entry.ctime().cast_unsigned(),
+            entry.ctime_nsec().try_into().unwrap_or(0),
+        );
+        // Others may have added entries to a directory, which count by themselves.
+        let made = entry.created().ok().filter(|_| entry.is_dir());
+        made.or(SystemTime::UNIX_EPOCH.checked_add(since_1970)).is_some_and(|it| it <= *ended)
+    }
+}
 
 impl Watcher<'_> {
     /// Notes that a compiler's job accesses an intermediate path.
@@ -60,43 +79,34 @@ impl Watcher<'_> {
             let is_output = self.built_caches.is_seen_by_tool(&path)
                 && self.is_own_work(&path)
                 && !self.is_in_given_folder(&path, job);
-            if !is_output && !self.is_provided_for_jobs(&path, &scripts) {
+            if !is_output && !scripts.have_made(&path) {
                 self.processes.taint_unit(job);
                 self.leftovers.used.get_or_insert(path);
             }
         }
     }
 
-    /// The tool keeps notes of its own on each script, which have the recipe of that script.
+    /// The tool writes a note beside a script's directory once that script has ended. Unlike its
+    /// other notes, this one has the script's recipe, with sources.
     pub(super) fn kept_scripts(&self) -> KeptScripts {
         let tools = self.processes.units.iter().filter_map(|unit| unit.tool.as_ref());
-        let is_note = |path: &Path| {
-            let name = path.as_os_str().as_encoded_bytes();
-            self.built_caches.is_seen_by_tool(path)
-                && !is_library(path)
+        let mut scripts = KeptScripts(HashMap::new());
+        for (note, derived) in &self.derived {
+            let Some(Origin::Built(recipe)) = derived.origin else { continue };
+            let name = note.as_os_str().as_encoded_bytes();
+            let is_note_of_script = self.built_caches.is_seen_by_tool(note)
+                && !is_library(note)
                 && tools.clone().any(|tool| any_matches(&tool.build.own_files, name))
-        };
-        let kept = self.derived.iter().filter(|(path, _)| !self.is_own_change(path));
-        let recipes = kept.filter_map(|(path, derived)| match derived.origin {
-            Some(Origin::Built(recipe)) if is_note(path) => Some(recipe),
-            _ => None,
-        });
-        KeptScripts(recipes.collect())
-    }
-
-    /// Whether a clean build has this path of an earlier run too. Directories have no origins, so
-    /// one counts by the files in it.
-    pub(super) fn is_provided_for_jobs(&self, path: &Path, scripts: &KeptScripts) -> bool {
-        let is_of_script = |file: &Path| match self.origins.of(file) {
-            // A tool such as make, which a script has started, has recipes of its own.
-            Some(Origin::Built(it)) => scripts.0.contains(&it) || !self.is_made_by_owner(it),
-            _ => false,
-        };
-        if !path.is_dir() {
-            return is_of_script(path);
+                && self.origins.recipes.sources_of(recipe).next().is_some();
+            if is_note_of_script
+                && !self.is_own_change(note)
+                && let Some(job) = note.ancestors().find(|it| has_hash(it))
+                && let Ok(ended) = note.metadata().and_then(|it| it.modified())
+            {
+                scripts.0.insert(job.join("out"), ended);
+            }
         }
-        self.built_caches.is_made_for_job(path)
-            || input::walk(path).into_iter().flatten().any(|entry| is_of_script(entry.path()))
+        scripts
     }
 
     fn is_in_given_folder(&self, path: &Path, job: UnitId) -> bool {

@@ -152,6 +152,14 @@ impl Origins {
         (stamp(path) == Some(*known)).then_some(*origin)
     }
 
+    /// The recipe of a job whose file at this path has been changed or removed since.
+    pub(crate) fn former_recipe(&self, path: &Path) -> Option<u32> {
+        match self.files.get(path.as_os_str())? {
+            (known, Origin::Built(recipe)) if stamp(path) != Some(*known) => Some(*recipe),
+            _ => None,
+        }
+    }
+
     /// The variables with which the tool of a recipe ran.
     pub(crate) fn environment(&self, recipe: u32) -> Option<&Environment> {
         self.environments.get(*self.environment_of.get(recipe as usize)? as usize)
@@ -173,7 +181,7 @@ impl Origins {
     /// Adds the files of a run, and drops the files and recipes that are outdated.
     pub(crate) fn add(&mut self, new: &Generated) {
         let mut old = std::mem::take(self);
-        old.files.retain(|path, (known, _)| stamp(Path::new(path)) == Some(*known));
+        old.drop_outdated_files();
         if old.files.len() + new.files.len() > MAX_FILES {
             old.files.clear();
         }
@@ -197,6 +205,21 @@ impl Origins {
         if self.suppliers.values().any(|it| it.len() > MAX_SUPPLIERS) {
             *self = Self::default();
         }
+    }
+
+    /// One stays while its job has other files, for [`Self::former_recipe`].
+    fn drop_outdated_files(&mut self) {
+        let is_outdated = |path: &OsString, (known, _): &mut (Stamp, Origin)| {
+            stamp(Path::new(path)) != Some(*known)
+        };
+        let outdated: Vec<_> = self.files.extract_if(is_outdated).collect();
+        let recipe = |(_, origin): &(Stamp, Origin)| match origin {
+            Origin::Built(recipe) => Some(*recipe),
+            Origin::Written => None,
+        };
+        let live: BTreeSet<_> = self.files.values().filter_map(recipe).collect();
+        let is_of_live = |(_, file): &(_, _)| recipe(file).is_some_and(|it| live.contains(&it));
+        self.files.extend(outdated.into_iter().filter(is_of_live));
     }
 
     fn insert<'a>(

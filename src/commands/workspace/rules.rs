@@ -49,6 +49,8 @@ pub(crate) struct Rules<'a> {
     ignored: Vec<Place>,
     temporary: Vec<Place>,
     downloads: Vec<Place>,
+    /// `~/.cache`, also behind a symlink.
+    home_cache: Option<Place>,
     installed: Vec<Place>,
     per_checkout: Vec<Place>,
     bookkeeping: Vec<Place>,
@@ -75,6 +77,7 @@ impl<'a> Rules<'a> {
             ignored: Vec::new(),
             temporary: Vec::new(),
             downloads: Vec::new(),
+            home_cache: Place::new("~/.cache", dirs, &|_| None),
             installed: Vec::new(),
             per_checkout: Vec::new(),
             bookkeeping: Vec::new(),
@@ -280,6 +283,10 @@ impl<'a> Rules<'a> {
     /// Whether `path` is in a folder in which a tool keeps what it has downloaded.
     pub(crate) fn is_download(&self, path: &Path) -> bool {
         self.is_in(&self.downloads, path)
+    }
+
+    pub(crate) fn is_in_home_cache(&self, path: &Path) -> bool {
+        self.is_in(self.home_cache.as_slice(), path)
     }
 
     /// Whether `path` is one of the temporary directories.

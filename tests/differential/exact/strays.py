@@ -87,6 +87,27 @@ assert_eq!(include!(concat!(env!("OUT_DIR"), "/one")), 1) }""",
         self.assert_not_shared(files)
 
     @needs("cargo")
+    def test_a_macro_needs_a_directory_that_holds_an_included_file(self):
+        makes = 'fs::create_dir_all(out().join("dir")).unwrap();'
+        body = makes + """fs::write(out().join("dir/one"), "1").unwrap();
+r#"include!(concat!(env!("OUT_DIR"), "/dir/one"))"#"""
+        self.check_edit(crate_with_macros([body], expects(1)),
+                        crate_with_macros([body.replace(makes, "")], expects(1)))
+
+    @needs("cargo")
+    def test_a_file_of_a_kept_script_is_gone(self):
+        script = f'std::fs::write({OUT_DIR}.join("asset"), "").unwrap();'
+        test = """#[test] fn probe() {
+assert!(std::fs::exists(concat!(env!("OUT_DIR"), "/asset")).unwrap()) }"""
+        self.checkout(crate_with_script(script) | {"src/lib.rs": test})
+        self.passes("cargo test -q --no-run")
+        self.prepare("find target -name asset -delete")
+        for _ in range(2):
+            self.assertNotEqual(self.observed(TEST).status, 0)
+        self.prepare("cargo clean")
+        self.passes(TEST)
+
+    @needs("cargo")
     def test_a_test_needs_a_directory_that_it_made_before_an_edit(self):
         makes = "std::fs::create_dir_all(dir).unwrap();"
         test = f"""#[test] fn probe() {{ let dir = concat!(env!("OUT_DIR"), "/dir"); {makes}
@@ -97,8 +118,10 @@ std::fs::write(format!("{{dir}}/file"), "").unwrap() }}"""
     @needs("cargo")
     def test_what_a_kept_script_has_made_is_no_stray(self):
         script = f"""let dir = {OUT_DIR}.join("dir"); std::fs::create_dir_all(&dir).unwrap();
-std::fs::write(dir.join("one"), "1").unwrap();"""
-        body = 'fs::read_dir(out()).unwrap().count()'
+std::fs::write(dir.join("one"), "1").unwrap();
+std::fs::create_dir_all(dir.join("empty")).unwrap();
+std::os::unix::fs::symlink("one", dir.join("link")).unwrap();"""
+        body = 'fs::read_dir(out().join("dir")).unwrap().count() - 2'
         includes = 'const _: u8 = include!(concat!(env!("OUT_DIR"), "/dir/one"));'
         files = crate_with_macros([body], expects(1, includes))
         self.checkout(files | {"build.rs": crate_with_script(script)["build.rs"]})
@@ -115,6 +138,15 @@ std::process::Command::new(concat!(env!("OUT_DIR"), "/tool")).status().unwrap();
         self.check_edit(crate_with_script(writes + MAKES_EXECUTABLE) | test,
                         crate_with_script(writes) | test)
 
+    @needs("cargo")
+    def test_a_script_may_copy_a_file_with_its_mode_again(self):
+        script = f'std::fs::copy("pause", {OUT_DIR}.join("tool")).unwrap();'
+        self.checkout(crate_with_script(script))
+        self.passes(TEST)
+        self.write(crate_with_script(f"{script} "))
+        self.passes(TEST)
+        self.assertTrue(self.is_green(TEST))
+
     @needs("make")
     def test_an_overwritten_file_keeps_its_mode(self):
         temporary = self.enterContext(tempfile.TemporaryDirectory())
@@ -122,7 +154,8 @@ std::process::Command::new(concat!(env!("OUT_DIR"), "/tool")).status().unwrap();
         self.env["HOME"] = str(self.base / "home")
         for name, tool, then in [("temporary", f"{temporary}/tool", ""),
                                  ("home", "~/.cache/app/tool", ""),
-                                 ("removed", "./tool", "&& rm tool")]:
+                                 ("removed", "./tool", "&& rm tool"),
+                                 ("changed", "./tool", "&& chmod 644 tool")]:
             with self.subTest(name):
                 self.checkout({"Makefile": f"test:\n\techo true >{tool} && {tool} {then}\n"}, name)
                 self.prepare(f"touch {tool}; chmod +x {tool}")
@@ -131,10 +164,21 @@ std::process::Command::new(concat!(env!("OUT_DIR"), "/tool")).status().unwrap();
                 self.assert_fails_as_bare("make test")
 
     @needs("make")
-    def test_a_write_needs_its_directory_in_the_cache_of_the_home(self):
-        (self.base / "home/.cache/app").mkdir(parents=True)
-        self.env["HOME"] = str(self.base / "home")
-        self.checkout({"Makefile": "test:\n\techo 1 >~/.cache/app/log\n"})
+    def test_a_temporary_file_must_be_writable(self):
+        log = self.enterContext(tempfile.TemporaryDirectory()) + "/log"
+        self.checkout({"Makefile": f"test:\n\techo 1 >{log}\n"})
         self.passes("make test")
-        self.prepare("rm -r ~/.cache/app")
+        self.assertTrue(self.passes("make test").is_replayed)
+        self.prepare(f"rm {log}; mkdir {log}")
         self.assert_fails_as_bare("make test")
+
+    @needs("make")
+    def test_a_write_needs_its_directory_in_the_cache_of_the_home(self):
+        for name, makes in [("real", "mkdir ~/.cache"), ("linked", "ln -s disk ~/.cache")]:
+            with self.subTest(name):
+                self.env["HOME"] = str(self.base / f"home-{name}")
+                self.checkout({"Makefile": "test:\n\techo 1 >~/.cache/app/log\n"}, name)
+                self.prepare(f"mkdir -p ~/disk; {makes}; mkdir ~/.cache/app")
+                self.passes("make test")
+                self.prepare("rm -r ~/.cache/app")
+                self.assert_fails_as_bare("make test")

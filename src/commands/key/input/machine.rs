@@ -8,11 +8,11 @@ use std::{fs, io};
 use super::{
     CAPTURE, EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, Input, KERNEL,
     KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, ONE_MOUNT, OTHER_COPY, OUTPUT_FILE,
-    OUTPUT_WIDTH, PARENT, PROCESSOR, SANDBOX, USABLE_CACHE, WAY_IN, WAY_OUT, WORKSPACE,
-    WORKSPACE_BY_NAME, WRITABLE, encoded_time, entry_modified, two_paths,
+    OUTPUT_WIDTH, OVERWRITTEN, PARENT, PROCESSOR, SANDBOX, USABLE_CACHE, WAY_IN, WAY_OUT,
+    WORKSPACE, WORKSPACE_BY_NAME, WRITABLE, encoded_time, entry_modified, two_paths,
 };
 use crate::commands::key::locations::{self, Location};
-use crate::commands::key::{confinement, libraries, software, texts, way};
+use crate::commands::key::{confinement, identity, libraries, software, texts, way};
 use crate::commands::repository;
 use crate::memo::state::BaseDirs;
 
@@ -57,6 +57,11 @@ pub(crate) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         }
         _ if let Some(name) = name.strip_prefix(WRITABLE) => {
             Writable::at(&dirs.path(name.as_bytes())).encoded()
+        }
+        _ if let Some(name) = name.strip_prefix(OVERWRITTEN) => {
+            let path = dirs.path(name.as_bytes());
+            let mode = identity::unusual_mode(&path).map_or_default(|it| it.to_le_bytes().to_vec());
+            [Writable::at(&path).encoded(), mode].concat()
         }
         _ if let Some(name) = name.strip_prefix(USABLE_CACHE) => {
             vec![is_usable_cache(&dirs.path(name.as_bytes())).into()]

@@ -32,7 +32,7 @@ impl Watcher<'_> {
             inputs.extend(self.input_for(path, accessed));
         }
         inputs.extend(self.places_of_blind_writes());
-        inputs.extend(self.overwritten_modes());
+        inputs.extend(self.inputs_of_overwritten());
         inputs.extend(self.overwritable_files());
         inputs.extend(self.fixed_temporary_paths());
         inputs.extend(self.parents_of_changes(|_| true));
@@ -90,24 +90,6 @@ impl Watcher<'_> {
                 _ => None,
             }
         })
-    }
-
-    /// The overwritten files that have kept an unusual mode, which the command may have needed or
-    /// passed on. A replay compares the modes of those that it restores.
-    fn overwritten_modes(&self) -> impl Iterator<Item = (Input, Digest)> {
-        let counts = |path: &Path| match self.rules.kind(path) {
-            PathKind::Ordinary if self.rules.is_restored(path) => !exists(path),
-            PathKind::Ordinary => self.is_own_download(path),
-            PathKind::Temporary => true,
-            PathKind::Cache(_) | PathKind::Ignored => false,
-        };
-        let kept = self.changed.iter().filter(move |(path, it)| it.has_former_mode && counts(path));
-        kept.map(|(path, it)| (Input::at(Kind::State, path, &self.question.dirs), it.before))
-    }
-
-    /// Whether it is in `~/.cache`, but of no known tool, which would make what it needs there.
-    pub(super) fn is_own_download(&self, path: &Path) -> bool {
-        self.rules.is_download(path) && !self.is_download_of_tool(path)
     }
 
     /// That files can be written, where their former modes are no inputs. A replay checks this by
@@ -291,7 +273,7 @@ impl Watcher<'_> {
 }
 
 /// Whether a file's name seems to have a time, a process id or random letters in it.
-fn is_random(path: &Path) -> bool {
+pub(in crate::commands::watcher) fn is_random(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
     let count = |is_of_class: fn(&u8) -> bool| name.iter().filter(|it| is_of_class(it)).count();
     count(u8::is_ascii_digit) >= 3

@@ -45,9 +45,14 @@ impl Watcher<'_> {
     /// Whether a tool keeps this path for itself. Anybody may use the rest of `~/.cache`.
     pub(super) fn is_download_of_tool(&self, path: &Path) -> bool {
         self.rules.is_download(path)
-            && (!path.starts_with(self.question.dirs.path(b"~/.cache"))
+            && (!self.rules.is_in_home_cache(path)
                 || self.rules.is_installed(path)
                 || self.rules.is_per_checkout(path))
+    }
+
+    /// Whether it is in that rest.
+    pub(in crate::commands::watcher) fn is_own_download(&self, path: &Path) -> bool {
+        self.rules.is_download(path) && !self.is_download_of_tool(path)
     }
 
     /// See [`super::Observed::neighbors`].
