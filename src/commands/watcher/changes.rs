@@ -312,6 +312,12 @@ impl Watcher<'_> {
             self.note_guest(dir, Exposure::Metadata);
             self.note_look(dir, Exposure::Metadata);
         }
+        // A later run that skips the script would not find what that has written.
+        if kind.is_built()
+            && let Some(script) = self.processes.other_script_behind(path)
+        {
+            self.processes.taint_unit(script);
+        }
         self.note_replacement(path);
         self.end_helper_look(path);
         if matches!(kind, PathKind::Ordinary | PathKind::Temporary) || kind.is_built() {

@@ -9,9 +9,10 @@ use super::finish::is_random;
 use super::processes::UnitId;
 use super::{FastMap, Watcher, exists};
 use crate::commands::key::identity::unusual_mode;
-use crate::commands::key::input::{Input, Inputs};
+use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
+use crate::memo::state;
 
 #[derive(Default)]
 pub(super) struct Overwritten(FastMap<PathBuf, Found>);
@@ -82,6 +83,10 @@ impl Watcher<'_> {
                 self.rules.is_restored(path) && input.fingerprint(dirs) == found.fingerprint;
             if !is_checked {
                 inputs.insert(input, found.fingerprint);
+            }
+            // With a umask of the command's own, a usual file is not as good as a missing one.
+            if self.was_absent.get(path) == Some(&true) && unusual_mode(path).is_some() {
+                inputs.insert(Input::at(Kind::Existence, path, dirs), state::absent());
             }
         }
         inputs

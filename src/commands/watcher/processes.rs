@@ -359,6 +359,13 @@ impl<'a> Processes<'a> {
         self.last_changes.get(path).is_some_and(|it| self.ancestors(it.unit).any(|it| it == unit))
     }
 
+    /// The build script that has changed a path last, unless the current process belongs to it.
+    pub(super) fn other_script_behind(&self, path: &Path) -> Option<UnitId> {
+        let mut around = self.ancestors(self.last_changes.get(path)?.unit);
+        let script = around.find(|it| self.units[*it].script_folder.is_some())?;
+        self.ancestors(self.unit()).all(|it| it != script).then_some(script)
+    }
+
     /// Whether a path was changed last by another job than the current one, and by no build script.
     pub(super) fn is_changed_by_other_job(&self, path: &Path) -> bool {
         self.last_changes.get(path).is_some_and(|change| {

@@ -108,6 +108,15 @@ assert!(std::fs::exists(concat!(env!("OUT_DIR"), "/asset")).unwrap()) }"""
         self.passes(TEST)
 
     @needs("cargo")
+    def test_a_test_removed_the_file_of_a_script_before_an_edit(self):
+        removes = "std::fs::remove_file(file).unwrap();"
+        test = f"""#[test] fn probe() {{ let file = concat!(env!("OUT_DIR"), "/db"); {removes}
+assert!(!std::fs::exists(file).unwrap()) }}"""
+        script = f'std::fs::write({OUT_DIR}.join("db"), "").unwrap();'
+        self.check_edit(crate_with_script(script) | {"src/lib.rs": test},
+                        {"src/lib.rs": test.replace(removes, "")})
+
+    @needs("cargo")
     def test_a_test_needs_a_directory_that_it_made_before_an_edit(self):
         makes = "std::fs::create_dir_all(dir).unwrap();"
         test = f"""#[test] fn probe() {{ let dir = concat!(env!("OUT_DIR"), "/dir"); {makes}
@@ -170,6 +179,15 @@ std::process::Command::new(concat!(env!("OUT_DIR"), "/tool")).status().unwrap();
         self.passes("make test")
         self.assertTrue(self.passes("make test").is_replayed)
         self.prepare(f"rm {log}; mkdir {log}")
+        self.assert_fails_as_bare("make test")
+
+    @needs("make")
+    def test_a_umask_gives_its_mode_only_to_a_new_file(self):
+        key = self.enterContext(tempfile.TemporaryDirectory()) + "/key"
+        recipe = f"umask 077; echo 1 >{key}; test $$(stat -c %a {key}) = 600"
+        self.checkout({"Makefile": f"test:\n\t{recipe}\n"})
+        self.passes("make test")
+        self.prepare(f"chmod 644 {key}")
         self.assert_fails_as_bare("make test")
 
     @needs("make")
