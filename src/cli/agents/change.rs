@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use similar::{ChangeTag, TextDiff};
+use similar::ChangeTag;
+use similar::algorithms::{Capture, Replace, myers};
 
 use crate::cli::{Failure, exit, printable};
 
@@ -34,8 +35,14 @@ impl Change {
 
     /// The lines that differ. Those around them are left out, since settings may have secrets.
     pub(super) fn diff(&self) -> String {
-        let diff = TextDiff::from_lines(&self.old, &self.new);
-        let changed = diff.iter_all_changes().filter(|line| line.tag() != ChangeTag::Equal);
+        let [old, new] = [&self.old, &self.new].map(|it| Vec::from_iter(it.split_inclusive('\n')));
+        // `TextDiff` would add all algorithms of `similar` to the binary, which is 0.7 MB.
+        let mut hook = Replace::new(Capture::new());
+        let Ok(()) =
+            myers::diff_deadline_raw(&mut hook, &old, 0..old.len(), &new, 0..new.len(), None);
+        let edits = hook.into_inner().into_ops();
+        let all = edits.iter().flat_map(|edit| edit.iter_changes(&old, &new));
+        let changed = all.filter(|line| line.tag() != ChangeTag::Equal);
         let lines = changed.map(|it| format!("  {} {}\n", it.tag(), it.value().trim_end()));
         printable(&lines.collect::<Vec<_>>().concat())
     }
