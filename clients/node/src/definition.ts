@@ -181,12 +181,20 @@ export function withOptions(definition: Definition, options: Options, isNew = fa
   return other;
 }
 
+/** The fields of a request that differ from those of its definition. */
+export interface Overrides {
+  dir?: string;
+  policy?: string;
+  tape?: string;
+  max_age?: undefined;
+}
+
 /** The members of a request that describe a tool, as JSON without braces. */
 export function describe(
   { fields, options }: Definition,
   identity: string,
   keys: string[],
-  overrides: { dir?: string; policy?: string; tape?: string } = {},
+  overrides: Overrides = {},
 ): string {
   const { maxAge, ...rest } = options;
   const settings = JSON.stringify({

@@ -52,6 +52,10 @@ const IS_GENERATOR =
   "it is a generator, whose calls come too late to get the tool's directory and tape; yield its " +
   "items instead";
 
+function warnOfOlder(name: string, error: unknown): void {
+  warnOnce(`an older answer of \`${name}\` may outlive its refresh: ${messageOf(error)}`);
+}
+
 export class Exchange {
   answer?: Answer<unknown>;
   isClosed = false;
@@ -212,8 +216,40 @@ export class Exchange {
     if (this.#claim && ["normal", "read-only"].includes(this.question.policy ?? "normal")) {
       found = await this.#lookUpFormer();
     }
+    if (this.#claim && !this.#former) await this.#retractReplacedFormer();
     if (this.#claim && this.#isPaid) this.#response?.onBroken(() => this.#resume());
     return found;
+  }
+
+  /**
+   * The node replaces only the answer under the present key. That of version 0.1 goes before the
+   * run, while the inputs are those of the lookup.
+   */
+  async #retractReplacedFormer(): Promise<void> {
+    const isNormal = (this.question.policy ?? "normal") === "normal";
+    const mayRenew = isNormal && this.#tool.options.maxAge !== undefined;
+    try {
+      if (this.#isRefresh || (mayRenew && (await this.#hasFormer()))) {
+        await this.#forgetFormer("write-only");
+      }
+    } catch (error) {
+      warnOfOlder(this.#tool.name, error);
+    } finally {
+      this.#former = undefined;
+    }
+  }
+
+  /** Whether the key of version 0.1 has an answer of any age. */
+  async #hasFormer(): Promise<boolean> {
+    this.#former = this.question.former({ policy: "replay", max_age: undefined });
+    if (!this.#former) return false;
+    const response = await post("/v1/calls", this.#body());
+    const { name, data } = await response.event().finally(() => {
+      response.close();
+    });
+    if (name !== "env") return name !== "error";
+    (data as { names: string[] }).names.forEach((it) => this.#tool.variables.add(it));
+    return this.#hasFormer();
   }
 
   /** Like `lookUp`, with the key of version 0.1. A miss keeps the claim. */
@@ -359,16 +395,11 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    // The node replaces only the answer under the present key.
-    const isRenewal = answer.id !== null && this.#tool.options.maxAge !== undefined;
-    if (!this.isMemoised || !(this.#isRefresh || isRenewal)) return answer;
-    try {
-      // The node takes that for a failed refresh, and keeps the old answer.
-      if (this.#isRefresh && this.#hasGivenUp) await this.#forget();
-      await this.#forgetFormer("write-only");
-    } catch (error) {
-      const { name } = this.#tool;
-      warnOnce(`an older answer of \`${name}\` may outlive its refresh: ${messageOf(error)}`);
+    // The node takes an abandoned refresh for a failed one, and keeps the old answer.
+    if (this.isMemoised && this.#isRefresh && this.#hasGivenUp) {
+      await this.#forget().catch((error: unknown) => {
+        warnOfOlder(this.#tool.name, error);
+      });
     }
     return answer;
   }
@@ -426,7 +457,7 @@ export class Exchange {
 
   /** With `write-only` the answer counts as replaced, which holds on other members too. */
   async #forgetFormer(policy: string): Promise<boolean> {
-    this.#former = this.question.former(policy);
+    this.#former = this.question.former({ policy });
     return this.#former !== undefined && (await this.#forget());
   }
 

@@ -5,7 +5,14 @@ import { isAbsolute } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 
 import { withoutRoot } from "./constants.js";
-import { type Definition, describe, encodeArguments, keysOf, policyOf } from "./definition.js";
+import {
+  type Definition,
+  type Overrides,
+  describe,
+  encodeArguments,
+  keysOf,
+  policyOf,
+} from "./definition.js";
 import { warnOnce } from "./errors.js";
 import { namesIn } from "./facts.js";
 import type { Present } from "./identity.js";
@@ -114,11 +121,11 @@ export class Question {
   }
 
   /** The request for a node's answer of version 0.1. It may be stale, so it is not the default. */
-  former(policy = "replay"): string | undefined {
+  former(settings: Overrides = { policy: "replay" }): string | undefined {
     const { identity, key, isMemoised, isShared } = this.#tool;
     if (!isMemoised || isShared) return undefined;
     if (this.#tape !== undefined || !process.env.EVALMESH_OLD_ANSWERS) return undefined;
-    return this.#with(identity.former, key ? [key.json] : [], { policy });
+    return this.#with(identity.former, key ? [key.json] : [], settings);
   }
 
   /** The identity and keys of version 0.1 as JSON, if the call has a tape. */
@@ -182,7 +189,7 @@ export class Question {
     return !!root && withoutRoot(json.replace(/\\[nrt]/g, " "), root).includes("\0");
   }
 
-  #with(identity: string, keys: string[], settings: { policy?: string; tape?: string }): string {
+  #with(identity: string, keys: string[], settings: Overrides): string {
     const described = describe(this.#tool, identity, keys, { ...settings, dir: this.#dir });
     const run = settings.policy === "once" || settings.tape ? `"run":"${RUN}",` : "";
     return `${described},${run}"arguments":${this.#encoded.json}`;

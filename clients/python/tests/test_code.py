@@ -357,6 +357,44 @@ def test_a_renewed_answer_of_a_former_key_does_not_come_back(monkeypatch):
         former.options(policy="replay")()
 
 
+def test_a_miss_with_an_age_retracts_no_former_answer_for_other_contents(monkeypatch, tmp_path):
+    def function(call: evalmesh.Call) -> int:
+        return len(call.read_text("file")) + random.getrandbits(60)
+
+    identity = f"python:{__name__}.{function.__qualname__}"
+    former = tool(observed=True, version=1, identity=identity, dir=tmp_path)(function)
+    present = tool(observed=True, version=1, dir=tmp_path)(function)
+    (tmp_path / "file").write_text("first")
+    paid = former()
+    monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
+    (tmp_path / "file").write_text("second")
+    assert present.options(max_age=3600)() != paid
+    (tmp_path / "file").write_text("first")
+    assert present() == paid
+
+
+def test_a_former_answer_is_retracted_although_its_input_changes_during_the_refresh(
+    monkeypatch, tmp_path
+):
+    def function(call: evalmesh.Call) -> int:
+        call.read_text("file")
+        (tmp_path / "file").write_text((tmp_path / "next").read_text())
+        return random.getrandbits(60)
+
+    identity = f"python:{__name__}.{function.__qualname__}"
+    former = tool(observed=True, version=1, key=None, identity=identity, dir=tmp_path)(function)
+    present = tool(observed=True, version=1, key=None, dir=tmp_path)(function)
+    for name in ("file", "next"):
+        (tmp_path / name).write_text("first")
+    monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
+    assert former() == present()
+    (tmp_path / "next").write_text("second")
+    present.options(policy="write-only")()
+    (tmp_path / "file").write_text("first")
+    with pytest.raises(evalmesh.Missing):
+        former.options(policy="replay")()
+
+
 def test_a_miss_under_the_former_key_lets_the_caller_be_cached(monkeypatch):
     monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
     inner = tool(observed=True, name="new_inner")(lambda: random.getrandbits(60))

@@ -143,7 +143,7 @@ class Exchange(Lookup):
                         warn_once(f"the items of `{self.tool.name}` are not cached: {_OVERTAKEN}")
             except (TypeError, Error) as error:
                 self._give_up(error)
-        await self._forget_replaced(is_recorded=bool(end and end.get("id")))
+        await self._forget_replaced()
         if end and (why := end.get("not_taped")):
             warn_once(f"a call of `{self.tool.name}` is not on the tape: {why}")
         self.answer = Answer(value, "computed", None)
@@ -322,16 +322,11 @@ class Exchange(Lookup):
             pass
         return event
 
-    async def _forget_replaced(self, is_recorded: bool) -> None:
-        is_refresh = self._policy == "write-only"
-        # The node replaces only the answer under the present key.
-        is_renewal = is_recorded and self.request.get("max_age") is not None
-        if not self.is_memoised or not (is_refresh or is_renewal):
+    async def _forget_replaced(self) -> None:
+        """The node takes an abandoned refresh for a failed one, and keeps the old answer."""
+        if not (self.is_memoised and self._policy == "write-only" and self._has_given_up):
             return
         try:
-            if is_refresh and self._has_given_up:
-                # The node takes that for a failed refresh, and keeps the old answer.
-                await self._forget()
-            await self._forget_former("write-only")
+            await self._forget()
         except Error as error:
             warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")

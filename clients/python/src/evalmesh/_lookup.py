@@ -332,6 +332,7 @@ class Lookup:
         is_miss = self._claim and self.request.get("policy", "normal") in ("normal", "read-only")
         if is_miss and (found := await self._look_up_former()) is not None:
             return found
+        await self._retract_replaced_former()
         self.pauses = _pauses.Pauses()
         if self._claim and self._response and self._is_paid():
             self._watch = _resume.Watch(
@@ -401,6 +402,31 @@ class Lookup:
             if parent._claim:
                 parent.tool.warn_about(self.tool, _FORMER)
         return items
+
+    async def _retract_replaced_former(self) -> None:
+        """The node replaces only the answer under the present key. That of version 0.1 goes before
+        the run, while the inputs are those of the lookup."""
+        if not self._claim or not (former := self._former_request()):
+            return
+        may_renew = self._policy in (None, "normal") and former.get("max_age") is not None
+        try:
+            if self._policy == "write-only" or (may_renew and await self._is_held(former)):
+                await self._forget_former("write-only")
+        except Error as error:
+            warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")
+
+    async def _is_held(self, former: dict[str, Any]) -> bool:
+        """Whether that request has an answer of any age."""
+        body = former | self._inherited | {"max_age": None}
+        while True:
+            env = {name: self._variable(name) for name in tuple(self.tool.variables)}
+            probe = body | {"env": env | {"=probe": "yes"}}
+            response = await _node.post("/v1/calls", probe, self._blocking)
+            with contextlib.closing(response):
+                name, data = await response.event()
+            if name != "env":
+                return name != "error"
+            self.tool.variables.update(data["names"])
 
     async def _look_up(self) -> list[Any]:
         for retries in reversed(range(_resume.MAX_LOOKUPS)):
