@@ -88,9 +88,8 @@ export class Question {
     return this.arguments === other.arguments && isDeepStrictEqual(keyOf(this), keyOf(other));
   }
 
-  /** The request that only looks the answer up. */
-  get replayed(): string {
-    return this.#with(this.#identity.text, this.#keys, { policy: "replay", tape: this.#tape });
+  withPolicy(policy: string): string {
+    return this.#with(this.#identity.text, this.#keys, { policy, tape: this.#tape });
   }
 
   /** A text that tells the arguments from others. It begins with their JSON. */

@@ -405,6 +405,18 @@ test("a renewed answer of version 0.1 does not come back", async () => {
   await warnings();
 });
 
+test("a refresh that cannot be recorded leaves no answer for a replay", async () => {
+  class Places extends Map<string, number> {}
+  const options = { observed: true, identity: "places", version: 1 };
+  const count = (_: unknown, places: Map<string, number>) => ran.push(places.size);
+  const [present, places] = [tool("places", count, options), new Places([["a", 1]])];
+  const first = await tool("places", count, { ...options, key: null })(new Map(places));
+  equal(await present.options({ policy: "replay" })(places), first);
+  equal(await present.options({ policy: "write-only" })(places), first + 1);
+  await rejects(present.options({ policy: "replay" })(places), { kind: "missing" });
+  await warnings();
+});
+
 test("the value of a parameter such as `password` is not on a tape", async () => {
   const options = { observed: true, tape: "login.jsonl" };
   await tool("login", (_, user: string, password: string) => user < password, options)("a", "pw1");

@@ -1,5 +1,6 @@
 """The key of a tool has the code that runs, and the project that it belongs to."""
 
+import collections
 import functools
 import importlib
 import os
@@ -393,6 +394,19 @@ def test_a_former_answer_is_retracted_although_its_input_changes_during_the_refr
     (tmp_path / "file").write_text("first")
     with pytest.raises(evalmesh.Missing):
         former.options(policy="replay")()
+
+
+def test_forget_reaches_a_former_answer_that_only_a_replay_finds(monkeypatch):
+    @tool(observed=True, identity="ordered", version=1)
+    def pick(items) -> int:
+        return random.getrandbits(60)
+
+    monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
+    ordered = collections.OrderedDict(a=1)
+    assert pick({"a": 1}) == pick.options(policy="replay")(ordered)
+    assert pick.forget(ordered)
+    with pytest.raises(evalmesh.Missing):
+        pick.options(policy="replay")(ordered)
 
 
 def test_a_miss_under_the_former_key_lets_the_caller_be_cached(monkeypatch):

@@ -374,6 +374,10 @@ class Definition:
             body["keys"] = [*body["keys"], {"@set-ups": sorted(local)}]
         return codes
 
+    def is_refresh(self) -> bool:
+        """Whether it asks for one, even if a call then cannot be cached."""
+        return with_environment(self.fields | self.options).get("policy") == "write-only"
+
     def former_key(self, body: dict[str, Any]) -> str:
         """The identity and keys of version 0.1, for the entries of its tapes."""
         identity, keys = self.identity.former, self._former_keys

@@ -61,6 +61,8 @@ class Lookup:
     _is_resumed = False
     # Whether the request has the key of version 0.1.
     _is_former = False
+    # Whether that key has an answer that is young enough, but of another class.
+    _has_unfit_former = False
     # Whether this side has abandoned the claim, while the node is still there.
     _has_given_up = False
     _lookup_seconds = 0.0
@@ -332,7 +334,7 @@ class Lookup:
         is_miss = self._claim and self.request.get("policy", "normal") in ("normal", "read-only")
         if is_miss and (found := await self._look_up_former()) is not None:
             return found
-        await self._retract_replaced_former()
+        await self._retract_replaced()
         self.pauses = _pauses.Pauses()
         if self._claim and self._response and self._is_paid():
             self._watch = _resume.Watch(
@@ -373,10 +375,10 @@ class Lookup:
             self._parent._is_volatile = True
         return await self._look_up()
 
-    def _former_request(self) -> dict[str, Any] | None:
+    def _former_request(self, **fields: str) -> dict[str, Any] | None:
         if self._is_former or self._is_taped() or not _former.is_wanted():
             return None
-        return self.tool.former_request(self.request)
+        return self.tool.former_request(self.request | fields)
 
     async def _look_up_former(self) -> list[Any] | None:
         """Like `look_up`, with the key of version 0.1. A miss is `None`, and keeps the claim."""
@@ -387,8 +389,9 @@ class Lookup:
         self.request, self._response, self._claim, self._parent = former, None, None, None
         self._is_former, items, made = True, None, self._made
         try:
-            with contextlib.suppress(Missing, Misfit):
-                items = await self._look_up()
+            items = await self._look_up()
+        except (Missing, Misfit) as error:
+            self._has_unfit_former = isinstance(error, Misfit)
         finally:
             self._parent = parent
             if not items and not self.answer:
@@ -403,20 +406,28 @@ class Lookup:
                 parent.tool.warn_about(self.tool, _FORMER)
         return items
 
-    async def _retract_replaced_former(self) -> None:
-        """The node replaces only the answer under the present key. That of version 0.1 goes before
-        the run, while the inputs are those of the lookup."""
-        if not self._claim or not (former := self._former_request()):
+    async def _retract_replaced(self) -> None:
+        """The node replaces an answer only by recording another under the same key. What else a
+        replay would find goes before the run, while the inputs are those of the lookup."""
+        if not self._claim or not self.is_memoised:
             return
-        may_renew = self._policy in (None, "normal") and former.get("max_age") is not None
         try:
-            if self._policy == "write-only" or (may_renew and await self._is_held(former)):
+            if self.tool.is_refresh():
+                # Its arguments or its code keep it from being recorded.
+                if self._policy == "disabled":
+                    await self._forget_as(self.request, "write-only")
+                await self._forget_former("write-only")
+            elif await self._is_former_too_old():
                 await self._forget_former("write-only")
         except Error as error:
             warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")
 
-    async def _is_held(self, former: dict[str, Any]) -> bool:
-        """Whether that request has an answer of any age."""
+    async def _is_former_too_old(self) -> bool:
+        """Whether the key of version 0.1 has an answer that only `max_age` has ruled out."""
+        is_normal = self.request.get("policy", "normal") == "normal"
+        may_renew = is_normal and self.request.get("max_age") is not None
+        if not may_renew or self._has_unfit_former or not (former := self._former_request()):
+            return False
         body = former | self._inherited | {"max_age": None}
         while True:
             env = {name: self._variable(name) for name in tuple(self.tool.variables)}
@@ -587,10 +598,13 @@ class Lookup:
         return await self._forget() | await self._forget_former("replay")
 
     async def _forget_former(self, policy: str) -> bool:
+        # A replay finds more of them than other lookups do.
+        former = self._former_request(policy="replay")
+        return former is not None and await self._forget_as(former, policy)
+
+    async def _forget_as(self, other: dict[str, Any], policy: str) -> bool:
         """With `write-only` the answer counts as replaced, which holds on other members too."""
-        if not (former := self._former_request()):
-            return False
-        request, self.request = self.request, former | {"policy": policy}
+        request, self.request = self.request, other | {"policy": policy}
         try:
             return await self._forget()
         finally:
