@@ -1,6 +1,6 @@
 """The key of a tool has the code that runs, and the project that it belongs to."""
 
-import collections
+import dataclasses
 import functools
 import importlib
 import os
@@ -397,16 +397,21 @@ def test_a_former_answer_is_retracted_although_its_input_changes_during_the_refr
 
 
 def test_forget_reaches_a_former_answer_that_only_a_replay_finds(monkeypatch):
-    @tool(observed=True, identity="ordered", version=1)
-    def pick(items) -> int:
+    @dataclasses.dataclass
+    class Place:
+        name: str
+
+    @tool(observed=True, identity="places", version=1)
+    def pick(place) -> int:
         return random.getrandbits(60)
 
     monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
-    ordered = collections.OrderedDict(a=1)
-    assert pick({"a": 1}) == pick.options(policy="replay")(ordered)
-    assert pick.forget(ordered)
+    with_state = Place("a")
+    with_state._visits = 1
+    assert pick(Place("a")) == pick.options(policy="replay")(with_state)
+    assert pick.forget(with_state)
     with pytest.raises(evalmesh.Missing):
-        pick.options(policy="replay")(ordered)
+        pick.options(policy="replay")(with_state)
 
 
 def test_a_miss_under_the_former_key_lets_the_caller_be_cached(monkeypatch):
