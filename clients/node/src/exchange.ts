@@ -10,7 +10,7 @@ import { types } from "node:util";
 
 import { NOTICE_MILLIS, noteAbandoned, takeAbandoned } from "./abandoned.js";
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
-import { type Answer, type Definition, type Options, policyOf, tapeOf } from "./definition.js";
+import { type Answer, type Definition, type Options, tapeOf } from "./definition.js";
 import { Delivered } from "./delivered.js";
 import { type End, answerOf } from "./end.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
@@ -216,26 +216,22 @@ export class Exchange {
     if (this.#claim && ["normal", "read-only"].includes(this.question.policy ?? "normal")) {
       found = await this.#lookUpFormer();
     }
-    if (this.#claim && !this.#former) await this.#retractReplaced();
+    // The node must know before the first item, which it would pass on to others.
+    if (this.question.isUnrecordedRefresh) this.noteVolatile();
+    if (this.#claim && !this.#former) await this.#retractReplacedFormer();
     if (this.#claim && this.#isPaid) this.#response?.onBroken(() => this.#resume());
     return found;
   }
 
   /**
-   * The node replaces an answer only by recording another under the same key. What else a replay
-   * would find goes before the run, while the inputs are those of the lookup.
+   * The node replaces only the answer under the present key. That of version 0.1 goes before the
+   * run, while the inputs are those of the lookup.
    */
-  async #retractReplaced(): Promise<void> {
-    const { isMemoised, options } = this.#tool;
-    const isRefresh = isMemoised && policyOf(options) === "write-only";
+  async #retractReplacedFormer(): Promise<void> {
     const isNormal = (this.question.policy ?? "normal") === "normal";
-    const mayRenew = isNormal && options.maxAge !== undefined;
+    const mayRenew = isNormal && this.#tool.options.maxAge !== undefined;
     try {
-      // Its arguments keep it from being recorded.
-      if (isRefresh && this.question.policy === "disabled") {
-        await this.#forget(this.question.withPolicy("write-only"));
-      }
-      if (isRefresh || (mayRenew && (await this.#hasFormer()))) {
+      if (this.#isRefresh || (mayRenew && (await this.#hasFormer()))) {
         await this.#forgetFormer("write-only");
       }
     } catch (error) {
@@ -467,11 +463,11 @@ export class Exchange {
     return this.#former !== undefined && (await this.#forget());
   }
 
-  async #forget(request?: string): Promise<boolean> {
-    const response = await post("/v1/forget", this.#body(false, request));
+  async #forget(): Promise<boolean> {
+    const response = await post("/v1/forget", this.#body());
     const { env, forgotten } = (await response.json()) as { env?: string[]; forgotten: boolean };
     env?.forEach((name) => this.#tool.variables.add(name));
-    return env ? this.#forget(request) : forgotten;
+    return env ? this.#forget() : forgotten;
   }
 
   /** Whether others may wait for this call, and would otherwise pay themselves. */
@@ -531,7 +527,7 @@ export class Exchange {
     }
   }
 
-  #body(isResumed = false, request = this.#former ?? this.question.request): Attached {
+  #body(isResumed = false): Attached {
     const tool = this.#tool;
     const isTaped = this.isTaped;
     const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
@@ -557,7 +553,7 @@ export class Exchange {
     const started = this.#started;
     const { attachments } = this.question;
     if (outer?.isMemoised) {
-      this.#made = { request: this.question.withPolicy("replay"), attachments, env, started };
+      this.#made = { request: this.question.replayed, attachments, env, started };
     }
     const all = {
       ...env,
@@ -567,7 +563,7 @@ export class Exchange {
     };
     // The node passes settings on only from a caller that has its claim.
     const rest = JSON.stringify({ env: all, ...(parent ? { parent } : this.#inherited) });
-    return { json: `{${request},${rest.slice(1)}`, attachments };
+    return { json: `{${this.#former ?? this.question.request},${rest.slice(1)}`, attachments };
   }
 
   /** Those of the runs that claim their calls again, and so must not be waited for. */

@@ -27,6 +27,8 @@ const recording = new Set<string>();
 export class Question {
   readonly policy?: string;
   readonly request: string;
+  /** Whether it is a refresh whose key does not cover all that its result depends on. */
+  readonly isUnrecordedRefresh: boolean = false;
   readonly #tool: Definition;
   readonly #args: unknown[];
   readonly #encoded: Plain;
@@ -54,7 +56,9 @@ export class Question {
           `${this.#encoded.hidden}; pass plain values, or add \`key: null\` if that does not ` +
           "affect its answers",
       );
-      if (this.policy !== "replay" && this.policy !== "once") this.policy = "disabled";
+      // It stays a refresh, which ends the answer that a replay finds.
+      if (this.policy === "write-only") this.isUnrecordedRefresh = true;
+      else if (this.policy !== "replay" && this.policy !== "once") this.policy = "disabled";
     }
     this.#keys = keysOf(tool, this.#encoded);
     this.request = this.#with(this.#identity.text, this.#keys, { policy: this.policy, tape });
@@ -88,8 +92,9 @@ export class Question {
     return this.arguments === other.arguments && isDeepStrictEqual(keyOf(this), keyOf(other));
   }
 
-  withPolicy(policy: string): string {
-    return this.#with(this.#identity.text, this.#keys, { policy, tape: this.#tape });
+  /** The request that only looks the answer up. */
+  get replayed(): string {
+    return this.#with(this.#identity.text, this.#keys, { policy: "replay", tape: this.#tape });
   }
 
   /** A text that tells the arguments from others. It begins with their JSON. */

@@ -412,6 +412,10 @@ test("a refresh that cannot be recorded leaves no answer for a replay", async ()
   const [present, places] = [tool("places", count, options), new Places([["a", 1]])];
   const first = await tool("places", count, { ...options, key: null })(new Map(places));
   equal(await present.options({ policy: "replay" })(places), first);
+  const fail = (_: unknown, places: object) => Promise.reject(Error(typeof places));
+  const failing = tool("places", fail, options);
+  await rejects(failing.options({ policy: "write-only" })(places));
+  equal(await present.options({ policy: "replay" })(places), first);
   equal(await present.options({ policy: "write-only" })(places), first + 1);
   await rejects(present.options({ policy: "replay" })(places), { kind: "missing" });
   await warnings();

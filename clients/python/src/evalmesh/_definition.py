@@ -25,6 +25,8 @@ from ._values import encode, hidden, in_order, no_note, snapshot, to_json, type_
 T = TypeVar("T")
 
 Policy = Literal["normal", "read-only", "write-only", "disabled", "replay", "once"]
+# Marks a request while it is being made; see `Request.is_unrecorded_refresh`.
+_UNRECORDED = "=unrecorded"
 NO_KEY: Any = ...
 _CLASSES = ("pure", "observed", "volatile", "effectful")
 _DECIMAL_DEFAULTS = (28, decimal.ROUND_HALF_EVEN)
@@ -74,6 +76,8 @@ class Request(NamedTuple):
     """Whether the context of `decimal` is in the key."""
     state: HiddenState | None
     """What the arguments hide, which may be code too."""
+    is_unrecorded_refresh: bool
+    """Whether it is a refresh whose key does not cover all that its result depends on."""
 
 
 class Misfit(Error):
@@ -279,7 +283,8 @@ class Definition:
         state = None
         if objects and self.identity.given.is_memoised:
             state = self._add_hidden_state(body, values, objects, classes, is_taped)
-        return Request(body, root, list(classes), has_decimals, state)
+        is_unrecorded = body.pop(_UNRECORDED, False)
+        return Request(body, root, list(classes), has_decimals, state, is_unrecorded)
 
     def _check_code(self, body: dict[str, Any], codes: list[Code], is_taped: bool) -> None:
         unfollowed: list[str] = []
@@ -374,10 +379,6 @@ class Definition:
             body["keys"] = [*body["keys"], {"@set-ups": sorted(local)}]
         return codes
 
-    def is_refresh(self) -> bool:
-        """Whether it asks for one, even if a call then cannot be cached."""
-        return with_environment(self.fields | self.options).get("policy") == "write-only"
-
     def former_key(self, body: dict[str, Any]) -> str:
         """The identity and keys of version 0.1, for the entries of its tapes."""
         identity, keys = self.identity.former, self._former_keys
@@ -452,7 +453,10 @@ class Definition:
 
     def _disable(self, body: dict[str, Any], reason: str) -> None:
         warn_once(f"the tool `{self.name}` is not cached, because {reason}")
-        if body.get("policy") not in ("replay", "once"):
+        if body.get("policy") == "write-only":
+            # It stays a refresh, which ends the answer that a replay finds.
+            body[_UNRECORDED] = True
+        elif body.get("policy") not in ("replay", "once"):
             body["policy"] = "disabled"
 
     def _keyed_values(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:

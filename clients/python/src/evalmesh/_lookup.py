@@ -334,7 +334,11 @@ class Lookup:
         is_miss = self._claim and self.request.get("policy", "normal") in ("normal", "read-only")
         if is_miss and (found := await self._look_up_former()) is not None:
             return found
-        await self._retract_replaced()
+        if self._asked.is_unrecorded_refresh:
+            # The node must know before the first item, which it would pass on to others.
+            self._is_volatile = True
+            await self._tell("read", {"kind": "volatile"}, self._blocking)
+        await self._retract_replaced_former()
         self.pauses = _pauses.Pauses()
         if self._claim and self._response and self._is_paid():
             self._watch = _resume.Watch(
@@ -406,18 +410,13 @@ class Lookup:
                 parent.tool.warn_about(self.tool, _FORMER)
         return items
 
-    async def _retract_replaced(self) -> None:
-        """The node replaces an answer only by recording another under the same key. What else a
-        replay would find goes before the run, while the inputs are those of the lookup."""
-        if not self._claim or not self.is_memoised:
+    async def _retract_replaced_former(self) -> None:
+        """The node replaces only the answer under the present key. That of version 0.1 goes before
+        the run, while the inputs are those of the lookup."""
+        if not self._claim:
             return
         try:
-            if self.tool.is_refresh():
-                # Its arguments or its code keep it from being recorded.
-                if self._policy == "disabled":
-                    await self._forget_as(self.request, "write-only")
-                await self._forget_former("write-only")
-            elif await self._is_former_too_old():
+            if self._policy == "write-only" or await self._is_former_too_old():
                 await self._forget_former("write-only")
         except Error as error:
             warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")
@@ -598,13 +597,11 @@ class Lookup:
         return await self._forget() | await self._forget_former("replay")
 
     async def _forget_former(self, policy: str) -> bool:
-        # A replay finds more of them than other lookups do.
-        former = self._former_request(policy="replay")
-        return former is not None and await self._forget_as(former, policy)
-
-    async def _forget_as(self, other: dict[str, Any], policy: str) -> bool:
         """With `write-only` the answer counts as replaced, which holds on other members too."""
-        request, self.request = self.request, other | {"policy": policy}
+        # A replay finds more of them than other lookups do.
+        if not (former := self._former_request(policy="replay")):
+            return False
+        request, self.request = self.request, former | {"policy": policy}
         try:
             return await self._forget()
         finally:
