@@ -70,7 +70,10 @@ mod tests {
         let glob = Glob::try_from("example/**".to_owned()).unwrap();
         let names = matching(&glob, &BaseDirs { workspace, home: None });
         let names: Vec<_> = names.iter().map(|it| String::from_utf8_lossy(it)).collect();
-        assert_eq!(names, ["example/lib", "example/lib/example", "example/lib/index.js"]);
+        assert_eq!(
+            names,
+            ["example", "example/lib", "example/lib/example", "example/lib/index.js"]
+        );
     }
 
     #[test]
