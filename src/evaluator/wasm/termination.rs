@@ -95,6 +95,9 @@ impl Termination {
         match error.downcast_ref::<Trap>() {
             // Not a reply: the size of stack frames differs between machines.
             Some(Trap::StackOverflow) => Err(LimitHit::Stack.into()),
+            // From the start function of a component's module. That of a call is a breach of the
+            // contract, so this is not in `trap_code`.
+            Some(Trap::UncaughtException) => trapped(TrapCode::Exception),
             Some(trap) => match trap_code(*trap) {
                 Some(code) => trapped(code),
                 None => Err(EvalError::Failed(format!("unexpected {error:#}"))),

@@ -5,7 +5,8 @@
 //! usable, and older peers can run it.
 //!
 //! Never change this choice. It is also made for nested requests, where programs can observe it. It
-//! reads only the imports, and uses no parser of the feature `wasm`, since all builds must agree.
+//! reads only imports and the ids of sections. It uses no parser of the feature `wasm`, since all
+//! builds must agree.
 
 /// All behaviour that wasm programs can observe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +31,7 @@ impl WasmAbi {
                 .is_some_and(|imports| function_names(imports).any(function_needs_v3)),
             Some((COMPONENT_HEADER, body)) => {
                 sections(body, COMPONENT_IMPORTS).any(interfaces_need_v3)
+                    || sections(body, NESTED_COMPONENT).any(may_have_code)
             }
             _ => false,
         };
@@ -55,6 +57,14 @@ fn function_needs_v3(name: &[u8]) -> bool {
 fn interfaces_need_v3(imports: &[u8]) -> bool {
     let text = String::from_utf8_lossy(imports);
     ["wasi:filesystem/", "wasi:http/", "evalmesh:guest/fabric"].iter().any(|it| text.contains(it))
+}
+
+/// Calls between components go through adapters, whose checks differ between the wasmtime of 0.1.0
+/// and later ones. The inner components that wit-component makes for exports have no code.
+fn may_have_code(component: &[u8]) -> bool {
+    let body = component.strip_prefix(COMPONENT_HEADER).unwrap_or_default();
+    let has_section = |id| sections(body, id).next().is_some();
+    [CORE_MODULE, NESTED_COMPONENT, CANONICAL_FUNCTIONS].into_iter().any(has_section)
 }
 
 /// The contents of the outermost sections with this id.
@@ -99,6 +109,9 @@ const MODULE_HEADER: &[u8; 8] = b"\0asm\x01\0\0\0";
 const COMPONENT_HEADER: &[u8; 8] = b"\0asm\x0d\0\x01\0";
 // The ids of sections.
 const MODULE_IMPORTS: u8 = 2;
+const CORE_MODULE: u8 = 1;
+const NESTED_COMPONENT: u8 = 4;
+const CANONICAL_FUNCTIONS: u8 = 8;
 const COMPONENT_IMPORTS: u8 = 10;
 
 #[cfg(test)]
@@ -134,6 +147,19 @@ mod tests {
                     (import "{name}" (instance)))"#
             );
             assert_eq!(WasmAbi::for_program(&wat::parse_str(text).unwrap()), abi, "{name}");
+        }
+    }
+
+    #[test]
+    fn code_in_an_inner_component_needs_the_later_version() {
+        for (inner, abi) in [
+            (r#"(import "f" (func)) (export "g" (func 0))"#, V2),
+            ("(core module)", V3),
+            ("(component)", V3),
+            (r#"(import "f" (func)) (core func (canon lower (func 0)))"#, V3),
+        ] {
+            let code = wat::parse_str(format!("(component (component {inner}))")).unwrap();
+            assert_eq!(WasmAbi::for_program(&code), abi, "{inner}");
         }
     }
 

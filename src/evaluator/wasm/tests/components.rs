@@ -268,3 +268,9 @@ fn a_component_does_not_get_the_mount_table_and_returns_no_read_only_file() {
     let refused = run(mounted(Access::ReadOnly, returns_a)).unwrap();
     assert_eq!(refused.status, Status::Trap(TrapCode::Contract));
 }
+
+#[test]
+fn an_exception_in_the_start_function_of_a_component_is_a_trap() {
+    let request = component_with("(tag $e) (func $start (throw $e)) (start $start)", "unreachable");
+    assert_eq!(run(request).unwrap().status, Status::Trap(TrapCode::Exception));
+}
