@@ -397,8 +397,10 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    // The node takes an abandoned refresh for a failed one, and keeps the old answer.
-    if (this.isMemoised && this.#isRefresh && this.#hasGivenUp) {
+    // The node takes an abandoned refresh for a failed one, and keeps the old answer. One of
+    // version 0.1 keeps it after any refresh that is not recorded.
+    const isUnrecorded = this.#hasGivenUp || this.question.isUnrecordedRefresh;
+    if (this.isMemoised && this.#isRefresh && isUnrecorded) {
       await this.#forget().catch((error: unknown) => {
         warnOfOlder(this.#tool.name, error);
       });

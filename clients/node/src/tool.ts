@@ -102,7 +102,7 @@ const dropped = new FinalizationRegistry<Producer>((producer) => producer.abando
 function reader(exchange: Exchange, consumer: Set<object | undefined>): () => Promise<Found> {
   const { delivered, question } = exchange;
   const other = (): Producer | undefined => {
-    if (question.policy === "disabled" || question.isUnrecordedRefresh) return undefined;
+    if (question.policy === "disabled") return undefined;
     const producer = producers.get(question.withoutPolicy);
     consumer.add(producer?.consumer.deref());
     return producer;
