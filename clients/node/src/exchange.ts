@@ -398,8 +398,8 @@ export class Exchange {
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
     // The node takes an abandoned refresh for a failed one, and keeps the old answer. One of
-    // version 0.1 keeps it after any refresh that is not recorded.
-    const isUnrecorded = this.#hasGivenUp || this.question.isUnrecordedRefresh;
+    // version 0.1, which gives no tickets, keeps it after any refresh that is not recorded.
+    const isUnrecorded = this.#hasGivenUp || (this.#isVolatile && !this.#ticket);
     if (this.isMemoised && this.#isRefresh && isUnrecorded) {
       await this.#forget().catch((error: unknown) => {
         warnOfOlder(this.#tool.name, error);

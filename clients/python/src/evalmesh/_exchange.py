@@ -324,8 +324,8 @@ class Exchange(Lookup):
 
     async def _forget_replaced(self) -> None:
         """The node takes an abandoned refresh for a failed one, and keeps the old answer. One of
-        version 0.1 keeps it after any refresh that is not recorded."""
-        is_unrecorded = self._has_given_up or self._asked.is_unrecorded_refresh
+        version 0.1, which gives no tickets, keeps it after any refresh that is not recorded."""
+        is_unrecorded = self._has_given_up or (self._is_volatile and not self._ticket)
         if not (self.is_memoised and self._policy == "write-only" and is_unrecorded):
             return
         try:
