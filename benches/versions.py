@@ -3,10 +3,10 @@
 the median of those of the rounds, so that it holds on a machine whose speed changes.
 
     benches/versions.py OLD NEW           hits and misses of two binaries, with their nodes
-    benches/versions.py ledger OLD NEW    two executables of `cargo bench --no-run --bench ledger`
-    benches/versions.py wasm OLD NEW      two executables of `cargo bench --no-run --bench wasm`
+    benches/versions.py ledger OLD NEW    two executables of the ledger's benchmark
+    benches/versions.py wasm OLD NEW      two executables of wasm's benchmark
 
-Needs Linux and cargo.
+`benches/builds.py install` makes all of them. Needs Linux and cargo.
 """
 
 import os
