@@ -13,10 +13,16 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::{Done, Evaluated};
+use crate::id::ContentId;
+use crate::node::Delay;
+use crate::node::control::calls;
 use crate::request::{AnswerFrom, Request, Terms};
 
 /// How long the holder of a claim has to renew it after a failover.
 const HEAD_START: Duration = Duration::from_secs(1);
+
+/// How often [`Host::until_waiting_for_run`] asks the node.
+const DELAY_POLL: Duration = Duration::from_millis(20);
 
 /// The result of [`Host::lookup_or_claim`].
 #[expect(clippy::large_enum_variant, reason = "a box would cost every hit an allocation")]
@@ -92,6 +98,19 @@ impl Host {
             Lookup::Hit(answer) => Ok(answer),
             Lookup::Claim(_) | Lookup::Abandoned => Err(EvalError::CLAIM_ABANDONED),
         }
+    }
+
+    /// Ends once a lookup of this question waits for the run of another caller. It never ends with
+    /// an older node, which cannot tell.
+    pub(crate) async fn until_waiting_for_run(&self, id: ContentId) {
+        while self.sleep(DELAY_POLL).await {
+            match self.call(calls::delay(id, self.accepted())).await {
+                Ok(Some(Delay::OtherCaller)) => return,
+                Ok(_) => {}
+                Err(_) => break,
+            }
+        }
+        std::future::pending().await
     }
 
     /// Looks an answer up. If another caller holds the claim to it, waits for that caller.

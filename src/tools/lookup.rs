@@ -61,6 +61,9 @@ pub(super) struct Asked {
     pub(super) began: u64,
     /// Whether the tool would run on a miss. If not, an answer that cannot be checked is used too.
     may_run: bool,
+    /// Whether a refresh for it has ended. Its lookups then take a run under way for a miss: that
+    /// run is a later one, and may be a stream that only the same caller can advance.
+    pub(super) is_refreshed: bool,
 }
 
 /// A recorded reply of a tool.
@@ -254,6 +257,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             missed: OnceLock::new(),
             began: Terms::earliest(self.host.now(), Some(self.waited)),
             may_run: false,
+            is_refreshed: false,
         })
     }
 
@@ -263,8 +267,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         &self,
         asked: &Asked,
     ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
-        let (question, recorded) =
-            self.walk(asked.first.clone(), asked.may_run, Terms::default()).await?;
+        let (question, recorded) = self.walk(asked.first.clone(), asked, Terms::default()).await?;
         let found = match recorded {
             Ok(answer) => Ok(Hit { question: question.clone(), answer }),
             Err(NotHeld::NeverSeen) => self.find_former(asked, Terms::default()).await?,
@@ -291,7 +294,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             if first.id == asked.first.id {
                 return Ok((first, Err(NotHeld::NeverSeen)));
             }
-            self.walk(first, asked.may_run, terms).await
+            self.walk(first, asked, terms).await
         };
         Ok(match Box::pin(walk).await {
             Ok((_, recorded)) if is_shared => {
@@ -314,7 +317,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     async fn walk(
         &self,
         mut question: Question,
-        may_run: bool,
+        asked: &Asked,
         terms: Terms,
     ) -> Result<Walked, EvalError> {
         // Where the chain of 490660e6 goes on, while there may be no other.
@@ -326,9 +329,16 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             if has_missed && self.host.record_of(question.id).await?.is_none() {
                 return Ok((question, Err(NotHeld::NeverSeen)));
             }
-            let answer = match self.host.lookup_on_terms(question.to_request(), terms).await {
+            let found = tokio::select! {
+                biased;
+                found = self.host.lookup_on_terms(question.to_request(), terms) => found,
+                // Boxed, or the future of every call would grow.
+                () = async { Box::pin(self.host.until_waiting_for_run(question.id)).await },
+                    if asked.is_refreshed => return Ok((question, Err(NotHeld::NeverSeen))),
+            };
+            let answer = match found {
                 Err(EvalError::NotHeld { why, .. }) => {
-                    return match former.filter(|_| !may_run) {
+                    return match former.filter(|_| !asked.may_run) {
                         Some(former) => Box::pin(self.walk_as_listed(former)).await,
                         None => Ok((question, Err(why))),
                     };

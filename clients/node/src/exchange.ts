@@ -401,7 +401,7 @@ export class Exchange {
     // version 0.1, which gives no tickets, keeps it after any refresh that is not recorded.
     const isUnrecorded = this.#hasGivenUp || (this.#isVolatile && !this.#ticket);
     if (this.isMemoised && this.#isRefresh && isUnrecorded) {
-      await this.#forget().catch((error: unknown) => {
+      await this.#forget({ "=refreshed": "yes" }).catch((error: unknown) => {
         warnOfOlder(this.#tool.name, error);
       });
     }
@@ -465,11 +465,11 @@ export class Exchange {
     return this.#former !== undefined && (await this.#forget());
   }
 
-  async #forget(): Promise<boolean> {
-    const response = await post("/v1/forget", this.#body());
+  async #forget(marks: Record<string, string> = {}): Promise<boolean> {
+    const response = await post("/v1/forget", this.#body(false, marks));
     const { env, forgotten } = (await response.json()) as { env?: string[]; forgotten: boolean };
     env?.forEach((name) => this.#tool.variables.add(name));
-    return env ? this.#forget() : forgotten;
+    return env ? this.#forget(marks) : forgotten;
   }
 
   /** Whether others may wait for this call, and would otherwise pay themselves. */
@@ -529,7 +529,7 @@ export class Exchange {
     }
   }
 
-  #body(isResumed = false): Attached {
+  #body(isResumed = false, marks: Record<string, string> = {}): Attached {
     const tool = this.#tool;
     const isTaped = this.isTaped;
     const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
@@ -559,6 +559,7 @@ export class Exchange {
     }
     const all = {
       ...env,
+      ...marks,
       "=ticket": this.#former ? undefined : this.#ticket,
       "=within": parent || this.#former ? undefined : this.#enclosingTickets(),
       "=recording": this.question.isRecording ? "yes" : undefined,

@@ -368,3 +368,20 @@ test("the successor of a killed node leaves time for the runs that have outlived
   const ranAt = await tool("after a kill", () => Date.now(), { observed: true, version: 1 })();
   ok(ranAt - killedAt >= 2000);
 });
+
+for (const reason of ["volatile", "result"]) {
+  test(`a refresh that is not recorded for its ${reason} waits for no later stream`, async () => {
+    const clock = tool("clock", () => 1, { volatile: true, version: 1 });
+    async function* ones(): AsyncGenerator<number, unknown> {
+      yield 1;
+      yield reason === "volatile" ? await clock() : 1;
+      return reason === "result" ? Symbol() : undefined;
+    }
+    const cached = tool("ones", ones, { ...observed, version: 1, key: reason });
+    const [fresh, usual] = [cached.options({ policy: "write-only" })(), cached()];
+    for (const isDone of [false, false, true]) {
+      deepEqual([(await fresh.next()).done, (await usual.next()).done], [isDone, isDone]);
+    }
+    await warnings();
+  });
+}

@@ -385,3 +385,19 @@ def test_a_refresh_does_not_replace_one_that_has_begun_later(is_taped, tmp_path)
     refresh = news.options(policy="write-only")
     assert [[it, *refresh()] for it in refresh()] == [[1, 2]]
     assert list(news()) == [2]
+
+
+@pytest.mark.parametrize("reason", ["volatile", "result"])
+@pytest.mark.filterwarnings("ignore")
+def test_an_unrecorded_refresh_does_not_wait_for_a_stream_of_its_own_consumer(reason):
+    @tool(volatile=True, version=1)
+    def clock():
+        return 1
+
+    @tool(observed=True, version=1, key=reason)
+    def lines():
+        yield 1
+        yield clock() if reason == "volatile" else 1
+        return object() if reason == "result" else None
+
+    assert list(zip(lines.options(policy="write-only")(), lines(), strict=True)) == [(1, 1)] * 2

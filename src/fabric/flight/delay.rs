@@ -30,7 +30,8 @@ impl Fabric {
 
 impl Flight {
     fn waits_for_other_caller(&self) -> bool {
-        let local_callers = self.waiters.values().filter(|waiter| waiter.request.is_some());
+        let waiters = self.waiters.values();
+        let local_callers = waiters.filter(|it| it.follower.is_none() && !it.is_placeholder);
         match self.compute {
             Compute::Following { .. } => true,
             Compute::Running(_) => local_callers.count() > 1,

@@ -55,6 +55,7 @@ const DIGEST: &str = "=digest";
 const HOLDS_UP: &str = "=holds-up";
 const FORMER: &str = "=former";
 const ITEMS: &str = "=items";
+const REFRESHED: &str = "=refreshed";
 
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
 /// needs the header: it then knows that it was waiting for another one if this node ends.
@@ -190,8 +191,10 @@ impl Calls {
     pub(super) async fn forget(self: &Arc<Self>, mut asked: Asked) -> Responded {
         // It is about the inputs as they are now.
         asked.env.remove(TICKET);
+        let is_refreshed = asked.env.remove(REFRESHED).is_some();
         let Prepared { tool, arguments, .. } = self.prepare(asked, None).await?;
-        let body = match (tool.forget_encoded(arguments).await, tool.unknown_variables()) {
+        let forgotten = tool.forget_encoded(arguments, is_refreshed).await;
+        let body = match (forgotten, tool.unknown_variables()) {
             (Err(_), names) if !names.is_empty() => json!({ "env": names }),
             (forgotten, _) => json!({ "forgotten": forgotten? }),
         };

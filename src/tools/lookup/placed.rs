@@ -26,7 +26,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
     ) -> Result<Option<Answered>, EvalError> {
         let terms = Terms { is_paid: true, ..Terms::default() };
-        let (question, Ok(answer)) = self.walk(asked.first.clone(), true, terms).await? else {
+        let (question, Ok(answer)) = self.walk(asked.first.clone(), asked, terms).await? else {
             return Ok(None);
         };
         let hit = Hit { question, answer };

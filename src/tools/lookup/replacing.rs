@@ -36,6 +36,7 @@ impl Tool<(), (), ()> {
         (self.variant, self.derived) = (None, None);
         // What follows the run looks at the inputs as they are by then.
         self.ticket = None;
+        let asked = Asked { is_refreshed: true, ..asked };
         let start = run.question().clone();
         let finish = move |(reply, recorded): Returned| async move {
             let forgotten = match &recorded {
@@ -57,7 +58,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// found any.
     pub(in crate::tools) async fn forget_results(&self, asked: &Asked) -> Result<bool, EvalError> {
         // What a run under way will have read is known only at its end.
-        drop(Box::pin(self.find_to_replace(asked)).await?);
+        if !asked.is_refreshed {
+            drop(Box::pin(self.find_to_replace(asked)).await?);
+        }
         let mut has_retracted = false;
         let mut inputs = BTreeSet::new();
         let mut last = asked.first.clone();

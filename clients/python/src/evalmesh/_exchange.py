@@ -329,6 +329,6 @@ class Exchange(Lookup):
         if not (self.is_memoised and self._policy == "write-only" and is_unrecorded):
             return
         try:
-            await self._forget()
+            await self._forget(is_refreshed=True)
         except Error as error:
             warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")

@@ -607,9 +607,12 @@ class Lookup:
         finally:
             self.request = request
 
-    async def _forget(self) -> bool:
+    async def _forget(self, is_refreshed: bool = False) -> bool:
         while True:
-            outcome = await (await _node.post("/v1/forget", self._body(), self._blocking)).json()
+            body = self._body()
+            if is_refreshed:
+                body["env"]["=refreshed"] = "yes"
+            outcome = await (await _node.post("/v1/forget", body, self._blocking)).json()
             if "env" not in outcome:
                 return bool(outcome["forgotten"])
             self.tool.variables.update(outcome["env"])
