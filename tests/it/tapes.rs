@@ -52,6 +52,24 @@ impl Project {
     }
 }
 
+#[cfg(unix)]
+#[tokio::test]
+async fn a_recording_keeps_the_mode_of_the_tape() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let project = Project::new();
+    let model = project.model(Policy::Normal);
+    model.call(&json!(0)).await.expect("a value");
+    for mode in [0o600, 0o664] {
+        fs::set_permissions(project.tape(), fs::Permissions::from_mode(mode)).expect("set");
+        assert!(model.call(&json!(mode)).await.expect("a value").id.is_some());
+        assert_eq!(
+            fs::metadata(project.tape()).expect("a tape").permissions().mode() & 0o777,
+            mode
+        );
+    }
+}
+
 #[tokio::test]
 async fn another_node_replays_and_leaves_the_tape_alone() {
     let project = Project::new();

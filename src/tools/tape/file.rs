@@ -330,9 +330,15 @@ impl Tape {
         text.extend(entries.iter().flat_map(|entry| [&entry.text, "\n"]));
         let temporary = path.with_extension(format!("{}.new", std::process::id()));
         let mut read = lock(&self.read);
-        let written = File::create(&temporary)
-            .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
-            .and_then(|()| fs::rename(&temporary, &path));
+        let written = File::create(&temporary).and_then(|mut file| {
+            if let Ok(old) = fs::metadata(&path) {
+                // A private tape stays private. Some file systems have no modes, and refuse this.
+                let _ = file.set_permissions(old.permissions());
+            }
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            fs::rename(&temporary, &path)
+        });
         if let Err(error) = written {
             let _ = fs::remove_file(&temporary);
             return Err(unwritable(error));
