@@ -100,7 +100,9 @@ impl Remote {
         } else if ca_certificate.is_some() || identity.is_some() {
             return Err(malformed("certificates need an address with `https://`".to_owned()));
         }
-        let token = token.map(|token| format!("Bearer {token}").parse()).transpose();
+        // As text, it would have to be ASCII.
+        let header = |token| http::HeaderValue::from_bytes(format!("Bearer {token}").as_bytes());
+        let token = token.map(header).transpose();
         let token = token.map_err(|_| malformed("its token is no valid header".to_owned()))?;
         let authority = endpoint.uri().authority().map_or("", http::uri::Authority::as_str);
         let name = authority.rsplit('@').next().unwrap_or_default().to_owned();
@@ -368,4 +370,15 @@ pub(super) fn check_capabilities(
         return Err(TaskError::Refused("it is read-only".to_owned()));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_token_may_have_any_text_but_no_control_character() {
+        let is_valid = |token| Remote::new("http://127.0.0.1:1").token(token).connect().is_ok();
+        assert_eq!(["plain", "clé", "two\nlines"].map(is_valid), [true, true, false]);
+    }
 }
