@@ -127,6 +127,8 @@ pub(super) struct Watcher<'a> {
     guests: Guests,
     leftovers: Leftovers,
     found_by_compilers: FoundByCompilers,
+    /// The directories of build scripts that a compiler's job has listed.
+    listed_by_compilers: FastSet<PathBuf>,
     overwritten: Overwritten,
     locking: Locking,
     /// The files whose times a generator such as `cmake` has compared.
@@ -316,6 +318,7 @@ impl<'a> Watcher<'a> {
             guests: Guests::default(),
             leftovers: Leftovers::default(),
             found_by_compilers: FoundByCompilers::new(),
+            listed_by_compilers: FastSet::default(),
             overwritten: Overwritten::default(),
             locking: Locking::default(),
             compared: BTreeSet::new(),

@@ -553,7 +553,8 @@ impl Manifest {
         let env = Arc::new(Environment::new(&question.env, &question.argv, &question.dirs));
         let environments = vec![env; self.recipes.recipes.len()];
         let suppliers = Supplier::of(&self.parts);
-        Generated { files: files.collect(), recipes: self.recipes.clone(), environments, suppliers }
+        let (files, recipes) = (files.collect(), self.recipes.clone());
+        Generated { files, remnants: Vec::new(), recipes, environments, suppliers }
     }
 }
 

@@ -22,6 +22,7 @@ mod derived;
 mod generators;
 mod listings;
 mod lock_files;
+mod lost;
 mod orders;
 mod own_work;
 mod portable;
@@ -172,6 +173,7 @@ impl Watcher<'_> {
         self.note_remaining_leftovers();
         self.note_strays();
         self.note_modes_kept_by_scripts();
+        let lost = self.note_lost_files();
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = self.direct_inputs()?;
         let temporary = self.free_temporary_paths();
@@ -181,7 +183,7 @@ impl Watcher<'_> {
         self.loosen_lock_files(&mut inputs, &mut changes);
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
         let mut read: BTreeSet<_> = was_read.map(|(path, _)| path.clone()).collect();
-        let doubt = self.add_sources(&mut inputs, &mut read);
+        let doubt = lost.or_else(|| self.add_sources(&mut inputs, &mut read));
         let doubt = self.doubt_about_results().or(self.doubt_about_place(&read)).or(doubt);
         if self.is_captured(&read) {
             inputs.extend([Input::new(Kind::Machine, CAPTURE).now(dirs)]);

@@ -49,8 +49,8 @@ impl Guests {
         self.found.contains_key(path)
     }
 
-    pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        self.found.keys()
+    pub(super) fn has_listed(&self, dir: &Path) -> bool {
+        self.listed.contains_key(dir)
     }
 
     /// The files whose content counts.

@@ -21,6 +21,8 @@ pub(super) struct Overwritten(FastMap<PathBuf, Found>);
 struct Found {
     /// That of its [`Input::overwritten`].
     fingerprint: Digest,
+    /// That of its existence, if there was a file.
+    existence: Option<Digest>,
     /// The build script that has overwritten it in its own directory.
     script: Option<UnitId>,
     is_accessed_since: bool,
@@ -53,13 +55,17 @@ impl Watcher<'_> {
             exists(path) || !is_random(path)
         } else {
             let is_of_guest = kind.is_built() && self.is_other_program();
-            (is_of_guest || self.rules.is_restored(path)) && unusual_mode(path).is_some()
+            let is_restored = self.rules.is_restored(path);
+            is_restored && !kind.is_built() && exists(path)
+                || (is_of_guest || is_restored) && unusual_mode(path).is_some()
         };
         if counts {
             let dirs = &self.question.dirs;
             let fingerprint = Input::overwritten(path, dirs).fingerprint(dirs);
             let script = self.is_in_script_folder(path).then(|| self.processes.unit());
-            let found = Found { fingerprint, script, is_accessed_since: false };
+            let existence =
+                exists(path).then(|| Input::at(Kind::Existence, path, dirs).fingerprint(dirs));
+            let found = Found { fingerprint, existence, script, is_accessed_since: false };
             self.overwritten.0.insert(path.to_owned(), found);
         }
     }
@@ -87,6 +93,12 @@ impl Watcher<'_> {
             // With a umask of the command's own, a usual file is not as good as a missing one.
             if self.was_absent.get(path) == Some(&true) && unusual_mode(path).is_some() {
                 inputs.insert(Input::at(Kind::Existence, path, dirs), state::absent());
+            }
+            // Nor the other way round. A replay checks that only for a file that it restores.
+            if let Some(existence) = found.existence
+                && !(self.rules.is_restored(path) && exists(path))
+            {
+                inputs.insert(Input::at(Kind::Existence, path, dirs), existence);
             }
         }
         inputs

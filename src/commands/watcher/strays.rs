@@ -65,6 +65,7 @@ impl Watcher<'_> {
     pub(super) fn note_listing_of_compiler(&mut self, dir: &Path) {
         let is_compiler = !self.is_owner() && !self.is_other_program();
         if is_compiler && self.is_in_given_folder(dir, self.processes.unit()) {
+            self.listed_by_compilers.insert(dir.to_owned());
             for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
                 self.note_look_of_compiler(&entry.path(), Exposure::Existence);
             }

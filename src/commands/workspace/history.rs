@@ -179,14 +179,14 @@ impl History {
     }
 
     pub(crate) fn origins(&self) -> Origins {
-        self.read("origins 4")
+        self.read("origins 5")
     }
 
     pub(crate) fn add_origins(&self, generated: &Generated) {
         if !generated.files.is_empty() {
             let mut origins = self.origins();
             origins.add(generated);
-            let _ = self.write("origins 4", &origins);
+            let _ = self.write("origins 5", &origins);
         }
     }
 

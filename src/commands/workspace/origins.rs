@@ -4,12 +4,13 @@
 //! result depends on them. It also goes by file times, and is wrong after an older file was moved
 //! in. So for each file that a job of a build tool wrote, the *recipe* is kept: what that job read.
 //!
-//! Invariant: an origin is valid only while its file has the same inode, size and modification
-//! time. Losing origins costs sharing, but causes no wrong answer.
+//! Invariant: an origin is valid only while its file has the same inode, size, mode and
+//! modification time. Losing origins costs sharing, but causes no wrong answer.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -56,10 +57,43 @@ pub(crate) enum Origin {
     Built(u32),
 }
 
+/// What a job has left at a path that has no origin of that job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Remnant {
+    Directory,
+    /// A symlink with this target.
+    Link(OsString),
+    /// A file that another job has overwritten since.
+    Overwritten,
+}
+
+impl Remnant {
+    /// That of a directory or symlink.
+    pub(crate) fn at(path: &Path) -> Option<Self> {
+        match fs::read_link(path) {
+            Ok(target) => Some(Self::Link(target.into_os_string())),
+            Err(_) => path.is_dir().then_some(Self::Directory),
+        }
+    }
+}
+
+/// A path that is no longer as a job has left it.
+pub(crate) struct Lost<'a> {
+    pub(crate) path: &'a Path,
+    pub(crate) recipe: u32,
+    /// `None` for a file that has been changed or removed, but not by another job.
+    pub(crate) remnant: Option<&'a Remnant>,
+}
+
+/// A file's stamp and mode.
+type Seal = (Stamp, u32);
+
 /// The files that one run generated.
 #[derive(Debug, Default)]
 pub(crate) struct Generated {
     pub(crate) files: Vec<(PathBuf, Origin)>,
+    /// The directories and symlinks of build scripts, each with its recipe.
+    pub(crate) remnants: Vec<(OsString, Remnant, u32)>,
     pub(crate) recipes: Recipes,
     /// For each recipe, the variables with which its tool ran.
     pub(crate) environments: Vec<Arc<Environment>>,
@@ -70,7 +104,9 @@ pub(crate) struct Generated {
 /// The generated files of one workspace.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Origins {
-    files: HashMap<OsString, (Stamp, Origin)>,
+    files: HashMap<OsString, (Seal, Origin)>,
+    /// Each with its recipe. It stays while that has a file.
+    remnants: Vec<(OsString, Remnant, u32)>,
     pub(crate) recipes: Recipes,
     /// For each recipe, an index into `environments`. Most recipes share a few of them.
     environment_of: Vec<u32>,
@@ -149,15 +185,25 @@ impl Origins {
     /// How a file was generated. `None` if that is unknown, or the file has changed since.
     pub(crate) fn of(&self, path: &Path) -> Option<Origin> {
         let (known, origin) = self.files.get(path.as_os_str())?;
-        (stamp(path) == Some(*known)).then_some(*origin)
+        (seal(path) == Some(*known)).then_some(*origin)
     }
 
-    /// The recipe of a job whose file at this path has been changed or removed since.
-    pub(crate) fn former_recipe(&self, path: &Path) -> Option<u32> {
-        match self.files.get(path.as_os_str())? {
-            (known, Origin::Built(recipe)) if stamp(path) != Some(*known) => Some(*recipe),
-            _ => None,
-        }
+    /// What is no longer as the jobs with the `wanted` recipes have left it.
+    pub(crate) fn lost(
+        &self,
+        wanted: impl Fn(u32) -> bool + Copy,
+    ) -> impl Iterator<Item = Lost<'_>> {
+        let files = self.files.iter().filter_map(move |(path, (known, origin))| {
+            let (path, Origin::Built(recipe)) = (Path::new(path), *origin) else { return None };
+            let is_lost = wanted(recipe) && seal(path) != Some(*known);
+            is_lost.then_some(Lost { path, recipe, remnant: None })
+        });
+        let remnants = self.remnants.iter().filter_map(move |(path, remnant, recipe)| {
+            let path = Path::new(path);
+            let is_lost = wanted(*recipe) && Remnant::at(path).as_ref() != Some(remnant);
+            is_lost.then_some(Lost { path, recipe: *recipe, remnant: Some(remnant) })
+        });
+        files.chain(remnants)
     }
 
     /// The variables with which the tool of a recipe ran.
@@ -186,12 +232,15 @@ impl Origins {
             old.files.clear();
         }
         let stamped = |(path, origin): &(PathBuf, Origin)| {
-            Some((path.as_os_str().to_owned(), (stamp(path)?, *origin)))
+            Some((path.as_os_str().to_owned(), (seal(path)?, *origin)))
         };
-        let new_files = new.files.iter().filter_map(stamped).collect();
+        let new_files: HashMap<_, _> = new.files.iter().filter_map(stamped).collect();
+        old.note_overwritten(new_files.keys());
         let old_files = std::mem::take(&mut old.files);
         let mut builder = RecipesBuilder::default();
-        self.insert(old_files, &old.recipes, &|recipe| old.environment(recipe), &mut builder);
+        let copied =
+            self.insert(old_files, &old.recipes, &|recipe| old.environment(recipe), &mut builder);
+        self.insert_remnants(&old.remnants, &copied);
         self.suppliers = old.suppliers;
         self.suppliers.retain(|tool, _| builder.built.recipes.iter().any(|it| it.tool == *tool));
         if !new.suppliers.is_empty() {
@@ -200,20 +249,21 @@ impl Origins {
             }
         }
         let of_new = |recipe: u32| new.environments.get(recipe as usize).map(|it| &**it);
-        self.insert(new_files, &new.recipes, &of_new, &mut builder);
+        let copied = self.insert(new_files, &new.recipes, &of_new, &mut builder);
+        self.insert_remnants(&new.remnants, &copied);
         self.recipes = builder.built;
         if self.suppliers.values().any(|it| it.len() > MAX_SUPPLIERS) {
             *self = Self::default();
         }
     }
 
-    /// One stays while its job has other files, for [`Self::former_recipe`].
+    /// One stays while its job has other files, for [`Self::lost`].
     fn drop_outdated_files(&mut self) {
-        let is_outdated = |path: &OsString, (known, _): &mut (Stamp, Origin)| {
-            stamp(Path::new(path)) != Some(*known)
+        let is_outdated = |path: &OsString, (known, _): &mut (Seal, Origin)| {
+            seal(Path::new(path)) != Some(*known)
         };
         let outdated: Vec<_> = self.files.extract_if(is_outdated).collect();
-        let recipe = |(_, origin): &(Stamp, Origin)| match origin {
+        let recipe = |(_, origin): &(Seal, Origin)| match origin {
             Origin::Built(recipe) => Some(*recipe),
             Origin::Written => None,
         };
@@ -222,15 +272,34 @@ impl Origins {
         self.files.extend(outdated.into_iter().filter(is_of_live));
     }
 
+    /// The tool's own files have a recipe without sources. It looks after these itself.
+    fn note_overwritten<'a>(&mut self, paths: impl Iterator<Item = &'a OsString>) {
+        for path in paths {
+            if let Some((_, Origin::Built(recipe))) = self.files.remove(path)
+                && self.recipes.sources_of(recipe).next().is_some()
+            {
+                self.remnants.push((path.clone(), Remnant::Overwritten, recipe));
+            }
+        }
+    }
+
+    /// Keeps those whose recipes have been `copied`.
+    fn insert_remnants(&mut self, all: &[(OsString, Remnant, u32)], copied: &HashMap<u32, u32>) {
+        for (path, remnant, recipe) in all {
+            self.remnants.extend(copied.get(recipe).map(|it| (path.clone(), remnant.clone(), *it)));
+        }
+    }
+
+    /// Returns the new index of each recipe that has a file.
     fn insert<'a>(
         &mut self,
-        files: HashMap<OsString, (Stamp, Origin)>,
+        files: HashMap<OsString, (Seal, Origin)>,
         recipes: &Recipes,
         environment_of: &dyn Fn(u32) -> Option<&'a Environment>,
         builder: &mut RecipesBuilder,
-    ) {
+    ) -> HashMap<u32, u32> {
         let mut copied = HashMap::new();
-        for (path, (stamp, mut origin)) in files {
+        for (path, (seal, mut origin)) in files {
             if let Origin::Built(recipe) = origin {
                 let Some(environment) = environment_of(recipe) else { continue };
                 origin = Origin::Built(builder.copy(recipes, recipe, &mut copied));
@@ -242,14 +311,16 @@ impl Origins {
                     }
                 }
             }
-            self.files.insert(path, (stamp, origin));
+            self.files.insert(path, (seal, origin));
         }
+        copied
     }
 }
 
-/// The stamp of a path, without its ctime, so that a new hard link does not invalidate it.
-fn stamp(path: &Path) -> Option<Stamp> {
-    Stamp::of(&fs::symlink_metadata(path).ok()?).map(Stamp::without_ctime)
+/// It lacks the ctime, so that a new hard link does not invalidate it.
+fn seal(path: &Path) -> Option<Seal> {
+    let entry = fs::symlink_metadata(path).ok()?;
+    Some((Stamp::of(&entry)?.without_ctime(), entry.mode()))
 }
 
 fn index(position: usize) -> u32 {

@@ -9,6 +9,7 @@ from .warm import TEST, crate_with_script
 COMPILER_OUT = 'std::env::args().skip_while(|it| it != "--out-dir").nth(1).unwrap()'
 WRITES = '#[proc_macro] pub fn note(name: TokenStream) -> TokenStream {\n' \
     'fs::write(out().join(name.to_string()), "1").unwrap(); TokenStream::new() }'
+WRITES_ASSET = 'std::fs::write(asset, "").unwrap();'
 MAKES_EXECUTABLE = """std::fs::set_permissions(&tool,
 std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();"""
 
@@ -94,18 +95,63 @@ r#"include!(concat!(env!("OUT_DIR"), "/dir/one"))"#"""
         self.check_edit(crate_with_macros([body], expects(1)),
                         crate_with_macros([body.replace(makes, "")], expects(1)))
 
+    def check_damage(self, files, damage, repair="cargo clean"):
+        """Only the script can undo the damage, and cargo does not run it until the repair."""
+        self.checkout(files)
+        self.passes("cargo build -q")
+        self.prepare(damage)
+        for _ in range(2):
+            self.assertNotEqual(self.observed(f"{TEST} --lib").status, 0)
+        self.prepare(repair)
+        self.passes(f"{TEST} --lib")
+
+    def check_damaged_asset(self, script, check, damage, repair="cargo clean"):
+        script = f'let asset = {OUT_DIR}.join("asset"); {script}'
+        test = f"""#[test] fn probe() {{ let out = std::path::Path::new(env!("OUT_DIR")); {check} }}"""
+        files = crate_with_script(script) | {"src/lib.rs": test}
+        self.check_damage(files, f"find target -name asset -prune -exec {damage} {{}} +", repair)
+
     @needs("cargo")
     def test_a_file_of_a_kept_script_is_gone(self):
-        script = f'std::fs::write({OUT_DIR}.join("asset"), "").unwrap();'
+        self.check_damaged_asset(WRITES_ASSET, 'assert!(out.join("asset").exists())', "rm")
+
+    @needs("cargo")
+    def test_a_test_lists_the_directory_of_a_lost_file(self):
+        check = "assert_eq!(out.read_dir().unwrap().count(), 1)"
+        self.check_damaged_asset(WRITES_ASSET, check, "rm", "touch build.rs")
+
+    @needs("cargo")
+    def test_a_macro_lists_the_directory_of_a_lost_file(self):
+        script = crate_with_script(f'let asset = {OUT_DIR}.join("asset"); {WRITES_ASSET}')
+        files = crate_with_macros(["fs::read_dir(out()).unwrap().count()"], expects(1))
+        self.check_damage(files | {"build.rs": script["build.rs"]}, "find target -name asset -delete")
+
+    @needs("cargo")
+    def test_a_file_of_a_kept_script_has_lost_its_mode(self):
+        script = 'std::fs::copy("/bin/true", asset).unwrap();'
+        check = 'std::process::Command::new(out.join("asset")).status().unwrap();'
+        self.check_damaged_asset(script, check, "chmod -x", "touch build.rs")
+
+    @needs("cargo")
+    def test_a_directory_of_a_kept_script_is_gone(self):
+        check = 'std::fs::write(out.join("asset/file"), "").unwrap();'
+        self.check_damaged_asset("std::fs::create_dir_all(asset).unwrap();", check, "rm -r")
+
+    @needs("cargo")
+    def test_a_symlink_of_a_kept_script_is_gone(self):
+        script = 'std::os::unix::fs::symlink("../../src", "target/debug/asset").unwrap(); drop(asset);'
+        self.check_damaged_asset(script, 'std::fs::read("target/debug/asset/lib.rs").unwrap();', "rm")
+
+    @needs("cargo")
+    def test_another_build_overwrites_the_file_of_a_kept_script(self):
+        script = 'std::fs::write("target/profile", std::env::var("PROFILE").unwrap()).unwrap();'
         test = """#[test] fn probe() {
-assert!(std::fs::exists(concat!(env!("OUT_DIR"), "/asset")).unwrap()) }"""
+assert_eq!(std::fs::read_to_string("target/profile").unwrap(), "release") }"""
         self.checkout(crate_with_script(script) | {"src/lib.rs": test})
-        self.passes("cargo test -q --no-run")
-        self.prepare("find target -name asset -delete")
-        for _ in range(2):
-            self.assertNotEqual(self.observed(TEST).status, 0)
-        self.prepare("cargo clean")
-        self.passes(TEST)
+        for command in ["cargo build -q", "cargo check -q --release", f"{TEST} --lib"]:
+            self.passes(command)
+        self.prepare("touch build.rs")
+        self.assert_fails_as_bare(f"{TEST} --lib")
 
     @needs("cargo")
     def test_a_test_removed_the_file_of_a_script_before_an_edit(self):
@@ -189,6 +235,18 @@ std::process::Command::new(concat!(env!("OUT_DIR"), "/tool")).status().unwrap();
         self.passes("make test")
         self.prepare(f"chmod 644 {key}")
         self.assert_fails_as_bare("make test")
+
+    @needs("make")
+    def test_a_file_that_was_overwritten_is_new_the_next_time(self):
+        temporary = self.enterContext(tempfile.TemporaryDirectory())
+        for name, key, then in [("temporary", f"{temporary}/key", ""), ("removed", "key", "&& rm key")]:
+            with self.subTest(name):
+                recipe = f"umask 077; echo 1 >{key}; test $$(stat -c %a {key}) = 644 {then}"
+                self.checkout({"Makefile": f"test:\n\t{recipe}\n"}, name)
+                self.prepare(f"touch {key}; chmod 644 {key}")
+                self.passes("make test")
+                self.prepare(f"rm -f {key}")
+                self.assert_fails_as_bare("make test")
 
     @needs("make")
     def test_a_write_needs_its_directory_in_the_cache_of_the_home(self):

@@ -141,28 +141,8 @@ impl Watcher<'_> {
         if let Some(path) = &self.leftovers.used {
             return Some(Doubt::Leftover(self.display(path)));
         }
-        if let Some(doubt) = self.doubt_about_lost_files() {
-            return Some(doubt);
-        }
         let source = self.source_with_hidden_warning(read)?;
         Some(Doubt::HiddenWarning(self.display(source)))
-    }
-
-    /// A tool does not miss what a script or macro has written beside the files that it asks for.
-    /// So it keeps that job, and the command finds another state than a clean build would.
-    fn doubt_about_lost_files(&self) -> Option<Doubt> {
-        let found = self.accessed.keys().chain(self.guests.paths());
-        let found = found.filter(|path| !self.is_own_change(path));
-        let mut lost = found.filter_map(|path| Some((path, self.origins.former_recipe(path)?)));
-        lost.find_map(|(path, recipe)| {
-            let (kept, _) = self.derived.iter().find(|(file, it)| {
-                it.is_in_cache
-                    && it.origin == Some(Origin::Built(recipe))
-                    && self.built_caches.is_seen_by_tool(file)
-                    && self.is_used(file, it)
-            })?;
-            Some(Doubt::Outdated { file: self.display(kept), source: self.display(path) })
-        })
     }
 
     /// With `$?`, what a job does depends on the time that its target had, which is gone now.

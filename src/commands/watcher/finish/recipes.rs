@@ -2,6 +2,7 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::watcher::processes::{Tool, UnitId, Use};
 use crate::commands::watcher::{Exposure, Watcher, exists, is_real_dir};
 use crate::commands::workspace::environment::Environment;
-use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder};
+use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder, Remnant};
 use crate::commands::workspace::rules::PathKind;
 use crate::compact::CollectMap;
 use crate::id::Digest;
@@ -78,8 +79,26 @@ impl Watcher<'_> {
             });
             generated.files.push((path, Origin::Built(recipe)));
         }
+        generated.remnants = self.remnants_of_scripts(&recipes);
         self.add_origins_of_results(&mut generated, &mut builder, listings);
         Generated { recipes: builder.built, ..generated }
+    }
+
+    /// The directories and symlinks that build scripts have made in a cache. `recipes` has the
+    /// recipe for the writers of a file, and for whether that is a lock file.
+    fn remnants_of_scripts(
+        &self,
+        recipes: &HashMap<(&Vec<UnitId>, bool), u32>,
+    ) -> Vec<(OsString, Remnant, u32)> {
+        let is_script = |unit: &UnitId| self.processes.units[*unit].script_folder.is_some();
+        let made = self.writers.iter().filter(|(path, writers)| {
+            writers.iter().any(is_script) && self.rules.kind(path).is_built()
+        });
+        let remnant = |(path, writers): (&PathBuf, _)| {
+            let recipe = *recipes.get(&(writers, false))?;
+            Some((path.as_os_str().to_owned(), Remnant::at(path)?, recipe))
+        };
+        made.filter_map(remnant).collect()
     }
 
     /// The inputs that follow from the uses of a job.
