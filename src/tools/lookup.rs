@@ -61,9 +61,9 @@ pub(super) struct Asked {
     pub(super) began: u64,
     /// Whether the tool would run on a miss. If not, an answer that cannot be checked is used too.
     may_run: bool,
-    /// Whether a refresh for it has ended. Its lookups then take a run under way for a miss: that
-    /// run is a later one, and may be a stream that only the same caller can advance.
-    pub(super) is_refreshed: bool,
+    /// When a refresh for it began that has ended now. Its lookups then take a run under way for a
+    /// miss: that run is a later one, and may be a stream that only the same caller can advance.
+    pub(super) refreshed_at: Option<u64>,
 }
 
 /// A recorded reply of a tool.
@@ -257,7 +257,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             missed: OnceLock::new(),
             began: Terms::earliest(self.host.now(), Some(self.waited)),
             may_run: false,
-            is_refreshed: false,
+            refreshed_at: None,
         })
     }
 
@@ -334,7 +334,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 found = self.host.lookup_on_terms(question.to_request(), terms) => found,
                 // Boxed, or the future of every call would grow.
                 () = async { Box::pin(self.host.until_waiting_for_run(question.id)).await },
-                    if asked.is_refreshed => return Ok((question, Err(NotHeld::NeverSeen))),
+                    if asked.refreshed_at.is_some() =>
+                {
+                    return Ok((question, Err(NotHeld::NeverSeen)));
+                }
             };
             let answer = match found {
                 Err(EvalError::NotHeld { why, .. }) => {

@@ -526,7 +526,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         is_refreshed: bool,
     ) -> Result<bool, EvalError> {
         let mut asked = self.asked(arguments, false).await?;
-        asked.is_refreshed = is_refreshed;
+        asked.refreshed_at = is_refreshed.then_some(asked.began);
         if let Some(tape) = self.host.tape_path().map(Tape::at) {
             return self.forget_on(tape, &asked).await;
         }

@@ -385,3 +385,16 @@ for (const reason of ["volatile", "result"]) {
     await warnings();
   });
 }
+
+test("a refresh does not wait for ever for the renewal that its own consumer reads", async () => {
+  async function* digits(): AsyncGenerator<string> {
+    yield* "12";
+  }
+  const cached = tool("digits", digits, { ...observed, key: null });
+  await collect(cached());
+  const renewal = cached.options({ maxAge: 0 })();
+  deepEqual((await renewal.next()).value, "1");
+  deepEqual(await collect(cached.options({ policy: "write-only" })()), ["1", "2"]);
+  deepEqual(await collect(renewal), ["2"]);
+  await warnings();
+});

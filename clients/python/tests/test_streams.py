@@ -401,3 +401,22 @@ def test_an_unrecorded_refresh_does_not_wait_for_a_stream_of_its_own_consumer(re
         return object() if reason == "result" else None
 
     assert list(zip(lines.options(policy="write-only")(), lines(), strict=True)) == [(1, 1)] * 2
+
+
+@pytest.mark.parametrize("reason", ["volatile", "result"])
+@pytest.mark.filterwarnings("ignore")
+def test_an_unrecorded_refresh_leaves_a_later_run_for_other_files(reason):
+    @tool(observed=True, version=1, key=reason)
+    def texts(call: Call):
+        ran.append(text := call.read_text("file"))
+        yield text
+        if text == "a" and reason == "volatile":
+            call.now()
+        return object() if text == "a" and reason == "result" else None
+
+    for name in "ab":
+        Path(name).mkdir()
+        Path(name, "file").write_text(name)
+    refresh, other = texts.options(dir="a", policy="write-only")(), texts.options(dir="b")
+    assert list(zip(refresh, other(), strict=True)) == [("a", "b")]
+    assert (list(other()), ran) == (["b"], ["a", "b"])

@@ -305,6 +305,7 @@ impl Calls {
         variables: &mut BTreeMap<String, Option<String>>,
         process: Digest,
     ) -> Result<Sent, ApiError> {
+        let is_older = !variables.contains_key(COPY);
         let copy = Digest::of(variables.remove(COPY).flatten().unwrap_or_default().as_bytes());
         let mut by_name = BTreeMap::new();
         for (name, json) in variables.extract_if(.., |name, _| name.starts_with(NESTED_TOOL)) {
@@ -315,7 +316,7 @@ impl Calls {
             by_name
                 .insert(name[NESTED_TOOL.len()..].to_owned(), variants.collect::<Result<_, _>>()?);
         }
-        Ok(Sent { by_name, copy, process })
+        Ok(Sent { by_name, copy, process, is_older })
     }
 
     /// The node with the settings of a call.

@@ -36,9 +36,10 @@ impl Tool<(), (), ()> {
         (self.variant, self.derived) = (None, None);
         // What follows the run looks at the inputs as they are by then.
         self.ticket = None;
-        let asked = Asked { is_refreshed: true, ..asked };
         let start = run.question().clone();
         let finish = move |(reply, recorded): Returned| async move {
+            let began_at = reply.facts.began_at(self.host.now());
+            let asked = Asked { refreshed_at: Some(began_at), ..asked };
             let forgotten = match &recorded {
                 Some(recorded) => self.forget_replaced(&asked, &reply, recorded, old).await,
                 None => self.forget_after_unrecorded(&asked, &reply, &start, old).await,
@@ -58,7 +59,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// found any.
     pub(in crate::tools) async fn forget_results(&self, asked: &Asked) -> Result<bool, EvalError> {
         // What a run under way will have read is known only at its end.
-        if !asked.is_refreshed {
+        if asked.refreshed_at.is_none() {
             drop(Box::pin(self.find_to_replace(asked)).await?);
         }
         let mut has_retracted = false;
@@ -89,8 +90,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         if route.is_empty() && has_retracted && self.is_paid() {
             route.push(RouteStep::end_at(last.id));
         }
-        let results =
-            CallResults { call: asked.first.id, inputs, are_replaced, route, until: None };
+        // A run that has begun after a refresh stays, since it may yet read other files.
+        let until = asked.refreshed_at;
+        let results = CallResults { call: asked.first.id, inputs, are_replaced, route, until };
         match self.host.call_if_known(calls::forget_results(results)).await? {
             Some(others) => has_retracted |= !others.is_empty(),
             None => self.checked_identity()?.warn_once(OLDER_NODE),

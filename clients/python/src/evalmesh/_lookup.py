@@ -275,6 +275,9 @@ class Lookup:
             if name in ("item", "claim", "end"):
                 return name, data
 
+    def _millis_since_start(self) -> str:
+        return str(int((_pauses.now() - self._started) * 1000))
+
     def _check_for_circle(self) -> None:
         """A node does not know which calls enclose each other above a claim that was lost."""
         is_unknown = False
@@ -289,7 +292,7 @@ class Lookup:
         self._check_for_circle()
         body = self._body()
         if self._made:
-            body["env"]["=waited"] = str(int((_pauses.now() - self._started) * 1000))
+            body["env"]["=waited"] = self._millis_since_start()
         self._made = _nested.Made(self.request | {"env": body["env"]}, self._started)
         if self.holds_up:
             body["env"] = body["env"] | {"=holds-up": self.holds_up}
@@ -611,7 +614,7 @@ class Lookup:
         while True:
             body = self._body()
             if is_refreshed:
-                body["env"]["=refreshed"] = "yes"
+                body["env"] |= {"=refreshed": "yes", "=waited": self._millis_since_start()}
             outcome = await (await _node.post("/v1/forget", body, self._blocking)).json()
             if "env" not in outcome:
                 return bool(outcome["forgotten"])
