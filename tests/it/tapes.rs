@@ -54,19 +54,20 @@ impl Project {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_recording_keeps_the_mode_of_the_tape() {
-    use std::os::unix::fs::PermissionsExt;
+async fn a_recording_keeps_the_mode_and_the_owner_of_the_tape() {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 
     let project = Project::new();
     let model = project.model(Policy::Normal);
     model.call(&json!(0)).await.expect("a value");
+    // Only root can do that.
+    let _ = chown(project.tape(), Some(4321), Some(4321));
+    let access = || fs::metadata(project.tape()).map(|it| (it.mode(), it.uid(), it.gid())).ok();
     for mode in [0o600, 0o664] {
         fs::set_permissions(project.tape(), fs::Permissions::from_mode(mode)).expect("set");
+        let before = access();
         assert!(model.call(&json!(mode)).await.expect("a value").id.is_some());
-        assert_eq!(
-            fs::metadata(project.tape()).expect("a tape").permissions().mode() & 0o777,
-            mode
-        );
+        assert_eq!(access(), before);
     }
 }
 

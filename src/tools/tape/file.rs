@@ -332,8 +332,7 @@ impl Tape {
         let mut read = lock(&self.read);
         let written = File::create(&temporary).and_then(|mut file| {
             if let Ok(old) = fs::metadata(&path) {
-                // A private tape stays private. Some file systems have no modes, and refuse this.
-                let _ = file.set_permissions(old.permissions());
+                copy_access(&old, &file);
             }
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
@@ -350,6 +349,22 @@ impl Tape {
     fn error(&self, what: &str, why: impl std::fmt::Display) -> EvalError {
         EvalError::Failed(format!("the tape {} {what}: {why}", self.path.display()))
     }
+}
+
+/// Keeps a private tape private, and readable for its owner if root records. Where the owner cannot
+/// be kept, the mode would be for other people, so the file stays as any new one.
+fn copy_access(old: &fs::Metadata, new: &File) {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{MetadataExt, fchown};
+
+        let _ = fchown(new, Some(old.uid()), Some(old.gid()));
+        if !new.metadata().is_ok_and(|it| it.uid() == old.uid()) {
+            return;
+        }
+    }
+    // Some file systems have no modes.
+    let _ = new.set_permissions(old.permissions());
 }
 
 fn header() -> String {
