@@ -274,6 +274,23 @@ impl Cassette {
         Ok(latest.and_then(|(_, entry)| entry.into_record()))
     }
 
+    /// As [`Self::latest_record`], by the order of the ledger instead of the dates.
+    #[cfg(feature = "node")]
+    pub(crate) fn last_record(
+        &self,
+        id: ContentId,
+        is_wanted: impl Fn(&Record) -> bool,
+    ) -> Result<Option<Record>, ReadError> {
+        let mut seqs = self.inner.index.entries(&id)?;
+        seqs.sort_unstable();
+        for seq in seqs.into_iter().rev() {
+            if let Some(record) = self.records_in(vec![seq], id)?.pop().filter(&is_wanted) {
+                return Ok(Some(record));
+            }
+        }
+        Ok(None)
+    }
+
     /// Applies retractions at once, and then makes them durable. They hold until the node stops
     /// even if that fails.
     pub(crate) fn store_retractions(

@@ -146,9 +146,10 @@ struct Replacement {
 }
 
 impl Replacement {
-    /// For the latest answer of `me` to `id`. `None` if that is no result of a tool.
+    /// For the answer to `id` that `me` has recorded last, which has an earlier date than others if
+    /// it was overtaken. `None` if that is no result of a tool.
     fn find(cassette: &Cassette, me: NodeId, id: ContentId) -> Result<Option<Self>, CassetteError> {
-        let Some(new) = cassette.latest_record(id, |it| it.producer == me)? else {
+        let Some(new) = cassette.last_record(id, |it| it.producer == me)? else {
             return Ok(None);
         };
         let Some(trace) = &new.trace else { return Ok(None) };

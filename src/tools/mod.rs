@@ -516,17 +516,11 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// Retracts the answers for these arguments and the current files, so that the next call runs
     /// the tool. Returns whether there was one.
     pub async fn forget(&self, arguments: &A) -> Result<bool, EvalError> {
-        Caller::current().forgetting(self).forget_encoded(Encoded::new(arguments)?, false).await
+        Caller::current().forgetting(self).forget_encoded(Encoded::new(arguments)?).await
     }
 
-    /// With `is_refreshed`, it stands for a refresh that a client could not commit.
-    pub(crate) async fn forget_encoded(
-        &self,
-        arguments: Encoded,
-        is_refreshed: bool,
-    ) -> Result<bool, EvalError> {
-        let mut asked = self.asked(arguments, false).await?;
-        asked.refreshed_at = is_refreshed.then_some(asked.began);
+    pub(crate) async fn forget_encoded(&self, arguments: Encoded) -> Result<bool, EvalError> {
+        let asked = self.asked(arguments, false).await?;
         if let Some(tape) = self.host.tape_path().map(Tape::at) {
             return self.forget_on(tape, &asked).await;
         }

@@ -180,8 +180,6 @@ pub(crate) struct Sent {
     /// See `Outer::copy`.
     pub(crate) copy: Digest,
     pub(crate) process: Digest,
-    /// Whether it is a client of 0.1, which tells none of this.
-    pub(crate) is_older: bool,
 }
 
 /// Where a tool finds the variants of the tools that it may ask.
@@ -200,10 +198,6 @@ impl Catalog {
             defined_in: Running::current(),
             after: Registry::of(host).lock().last_number,
         }
-    }
-
-    pub(super) fn is_of_older_client(&self) -> bool {
-        matches!(self, Self::Sent(sent) if sent.is_older)
     }
 
     /// See `Outer::copy`.

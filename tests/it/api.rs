@@ -152,19 +152,6 @@ fn a_caller_watches_another_and_takes_over_when_that_one_leaves() {
 }
 
 #[test]
-fn the_refresh_of_an_older_client_overtakes_a_renewal() {
-    let home = Home::new();
-    let (door, asked) = (Door::of(&home), call(&home, "t", json!({})));
-    door.commit(door.claim(&asked), &json!("expired"));
-    let renewal = door.claim(&call(&home, "t", json!({ "max_age": 0 })));
-    let refresh = door.claim(&call(&home, "t", json!({ "policy": "write-only" })));
-    door.commit(refresh, &json!("refreshed"));
-    door.post(&format!("{}/commit", renewal.1), &json!({ "value": "renewed" }));
-    assert!(renewal.0.body.lines().map_while(Result::ok).any(|it| it == "event: end"));
-    assert_eq!(door.post("calls", &asked).expect("end")["value"], "refreshed");
-}
-
-#[test]
 fn a_tool_depends_on_those_it_calls_and_is_not_cached_after_one_that_failed() {
     let home = Home::new();
     let variant = json!({ "name": "inner", "identity": "test", "class": "observed" }).to_string();

@@ -90,6 +90,8 @@ export class Exchange {
   #isLost = false;
   /** Whether this side has abandoned the claim, while the node is still there. */
   #hasGivenUp = false;
+  /** The claim of such a refresh, kept to tell the node whether it succeeds. */
+  #parked?: { claim: { address: Address; id: string }; response: Response };
   hasChildren = false;
   /** The nested calls whose results the function has not been given. */
   readonly #openChildren = new Set<Exchange>();
@@ -392,16 +394,25 @@ export class Exchange {
     this.#resumed = undefined;
     this.#hangUp();
     this.#isLost = false;
+    this.#parked?.response.close();
+    this.#parked = undefined;
   }
 
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     const answer = await this.#answerWith(value);
-    // The node takes an abandoned refresh for a failed one, and keeps the old answer. One of
-    // version 0.1, which gives no tickets, keeps it after any refresh that is not recorded.
+    // The node takes an abandoned refresh for a failed one, and keeps the old answer. So it ends as
+    // a volatile one, if it can.
+    if (this.#parked) {
+      ({ claim: this.#claim, response: this.#response } = this.#parked);
+      this.#parked = undefined;
+      this.#isVolatile = true;
+      this.#hasGivenUp = !(await this.#commit(encodeResult(null)).catch(() => undefined));
+    }
+    // A node of version 0.1, which gives no tickets, keeps the answer after that too.
     const isUnrecorded = this.#hasGivenUp || (this.#isVolatile && !this.#ticket);
     if (this.isMemoised && this.#isRefresh && isUnrecorded) {
-      await this.#forget({ "=refreshed": "yes" }).catch((error: unknown) => {
+      await this.#forget().catch((error: unknown) => {
         warnOfOlder(this.#tool.name, error);
       });
     }
@@ -465,11 +476,11 @@ export class Exchange {
     return this.#former !== undefined && (await this.#forget());
   }
 
-  async #forget(marks: Record<string, string> = {}): Promise<boolean> {
-    const response = await post("/v1/forget", this.#body(false, marks));
+  async #forget(): Promise<boolean> {
+    const response = await post("/v1/forget", this.#body());
     const { env, forgotten } = (await response.json()) as { env?: string[]; forgotten: boolean };
     env?.forEach((name) => this.#tool.variables.add(name));
-    return env ? this.#forget(marks) : forgotten;
+    return env ? this.#forget() : forgotten;
   }
 
   /** Whether others may wait for this call, and would otherwise pay themselves. */
@@ -501,7 +512,14 @@ export class Exchange {
 
   #giveUp(reason: unknown): void {
     this.#hasGivenUp = !hasKind(reason, "unavailable");
-    this.withdraw();
+    const [claim, response] = [this.#claim, this.#response];
+    if (this.#hasGivenUp && this.isMemoised && this.#isRefresh && claim && response) {
+      this.#parked = { claim, response };
+      this.#claim = this.#response = undefined;
+      this.#isLost = false;
+    } else if (!this.#parked) {
+      this.withdraw();
+    }
     warnOnce(`the result of \`${this.#tool.name}\` is not cached: ${messageOf(reason)}`);
   }
 
@@ -529,7 +547,7 @@ export class Exchange {
     }
   }
 
-  #body(isResumed = false, marks: Record<string, string> = {}): Attached {
+  #body(isResumed = false): Attached {
     const tool = this.#tool;
     const isTaped = this.isTaped;
     const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
@@ -559,7 +577,6 @@ export class Exchange {
     }
     const all = {
       ...env,
-      ...marks,
       "=ticket": this.#former ? undefined : this.#ticket,
       "=within": parent || this.#former ? undefined : this.#enclosingTickets(),
       "=recording": this.question.isRecording ? "yes" : undefined,
@@ -739,10 +756,13 @@ export class Exchange {
       const { address, id } = this.#claim;
       return (await (await postTo(address, `/v1/claims/${id}/${what}`, body)).json()) as Outcome;
     } catch (error) {
-      this.#claim = undefined;
       const isGone = hasKind(error, "not_found", "unauthorized", "unavailable");
-      if (isGone && !(error instanceof Unresponsive)) this.#isLost = true;
-      else this.#giveUp(error);
+      if (isGone && !(error instanceof Unresponsive)) {
+        this.#claim = undefined;
+        this.#isLost = !this.#parked;
+      } else {
+        this.#giveUp(error);
+      }
       return undefined;
     }
   }

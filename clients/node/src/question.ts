@@ -79,7 +79,7 @@ export class Question {
 
   /** The same for all calls that may wait for each other, as a refresh does for a run. */
   get withoutPolicy(): string {
-    const settings = { policy: undefined, max_age: undefined, tape: this.#tape };
+    const settings = { policy: undefined, tape: this.#tape };
     return this.#with(this.#identity.text, this.#keys, settings) + this.#digestsOfAttachments();
   }
 

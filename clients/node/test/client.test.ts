@@ -386,15 +386,33 @@ for (const reason of ["volatile", "result"]) {
   });
 }
 
-test("a refresh does not wait for ever for the renewal that its own consumer reads", async () => {
-  async function* digits(): AsyncGenerator<string> {
-    yield* "12";
+test("a refresh without a recordable result retracts only what came before it", async () => {
+  let duringRun = (): Promise<unknown> => Promise.resolve();
+  async function review(call: Call): Promise<unknown> {
+    const number = ran.push(await call.readText("file"));
+    if (number !== 2 && number !== 4) return number;
+    await duringRun();
+    return Symbol();
   }
-  const cached = tool("digits", digits, { ...observed, key: null });
-  await collect(cached());
-  const renewal = cached.options({ maxAge: 0 })();
-  deepEqual((await renewal.next()).value, "1");
-  deepEqual(await collect(cached.options({ policy: "write-only" })()), ["1", "2"]);
-  deepEqual(await collect(renewal), ["2"]);
+  const cached = tool("review", review, { ...observed, version: 1, key: null });
+  const refresh = cached.options({ policy: "write-only" });
+  writeFileSync("file", "old");
+  equal(await cached(), 1);
+  duringRun = () => Promise.resolve(writeFileSync("file", "new"));
+  await refresh();
+  writeFileSync("file", "old");
+  equal(await cached(), 3);
+
+  const [began, ended] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  duringRun = () => {
+    began.resolve();
+    return ended.promise;
+  };
+  const overtaken = refresh();
+  await began.promise;
+  equal(await refresh(), 5);
+  ended.resolve();
+  await overtaken;
+  equal(await cached(), 5);
   await warnings();
 });

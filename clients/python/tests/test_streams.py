@@ -420,3 +420,28 @@ def test_an_unrecorded_refresh_leaves_a_later_run_for_other_files(reason):
     refresh, other = texts.options(dir="a", policy="write-only")(), texts.options(dir="b")
     assert list(zip(refresh, other(), strict=True)) == [("a", "b")]
     assert (list(other()), ran) == (["b"], ["a", "b"])
+
+
+@pytest.mark.parametrize("options", [{}, {"tape": "tape.jsonl"}])
+@pytest.mark.filterwarnings("ignore")
+def test_a_refresh_without_a_recordable_result_retracts_only_what_came_before_it(options):
+    @tool(observed=True, version=1, key=options)
+    def review(call: Call):
+        ran.append(call.read_text("file"))
+        yield (number := len(ran))
+        return object() if number in (2, 4) else None
+
+    cached = review.options(**options)
+    refresh = cached.options(policy="write-only")
+    Path("file").write_text("old")
+    assert list(cached()) == [1]
+    during_edit = refresh()
+    assert next(during_edit) == 2
+    Path("file").write_text("new")
+    assert list(during_edit) == []
+    Path("file").write_text("old")
+    assert list(cached()) == [3]
+
+    overtaken = refresh()
+    assert (next(overtaken), list(refresh()), list(overtaken)) == (4, [5], [])
+    assert list(cached()) == [5]

@@ -55,7 +55,6 @@ const DIGEST: &str = "=digest";
 const HOLDS_UP: &str = "=holds-up";
 const FORMER: &str = "=former";
 const ITEMS: &str = "=items";
-const REFRESHED: &str = "=refreshed";
 
 /// How long a response is held back, so that a hit is sent in one piece. A caller that waits longer
 /// needs the header: it then knows that it was waiting for another one if this node ends.
@@ -191,10 +190,8 @@ impl Calls {
     pub(super) async fn forget(self: &Arc<Self>, mut asked: Asked) -> Responded {
         // It is about the inputs as they are now.
         asked.env.remove(TICKET);
-        let is_refreshed = asked.env.remove(REFRESHED).is_some();
         let Prepared { tool, arguments, .. } = self.prepare(asked, None).await?;
-        let forgotten = tool.forget_encoded(arguments, is_refreshed).await;
-        let body = match (forgotten, tool.unknown_variables()) {
+        let body = match (tool.forget_encoded(arguments).await, tool.unknown_variables()) {
             (Err(_), names) if !names.is_empty() => json!({ "env": names }),
             (forgotten, _) => json!({ "forgotten": forgotten? }),
         };
@@ -305,7 +302,6 @@ impl Calls {
         variables: &mut BTreeMap<String, Option<String>>,
         process: Digest,
     ) -> Result<Sent, ApiError> {
-        let is_older = !variables.contains_key(COPY);
         let copy = Digest::of(variables.remove(COPY).flatten().unwrap_or_default().as_bytes());
         let mut by_name = BTreeMap::new();
         for (name, json) in variables.extract_if(.., |name, _| name.starts_with(NESTED_TOOL)) {
@@ -316,7 +312,7 @@ impl Calls {
             by_name
                 .insert(name[NESTED_TOOL.len()..].to_owned(), variants.collect::<Result<_, _>>()?);
         }
-        Ok(Sent { by_name, copy, process, is_older })
+        Ok(Sent { by_name, copy, process })
     }
 
     /// The node with the settings of a call.

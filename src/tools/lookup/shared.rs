@@ -124,9 +124,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
     ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
         let (mut question, mut old) = self.find(asked).await?;
-        // The caller of such a client may itself be reading the stream that renews `old`, and
-        // cannot say so. That run loses by its date.
-        if !self.is_paid() || old.is_ok() && self.catalog.is_of_older_client() {
+        if !self.is_paid() {
             return Ok((question, old));
         }
         for _ in 0..MAX_CHAIN_LEN {

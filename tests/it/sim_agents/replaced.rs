@@ -181,6 +181,32 @@ fn a_slow_run_that_began_before_a_refresh_does_not_undo_it() {
 }
 
 #[test]
+fn a_refresh_that_was_overtaken_leaves_the_winner_in_spite_of_a_renewal() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        call(&fleet, 0, 1).await;
+        let refresh = |index, now, takes| {
+            let refresh = move |node: Host| async move {
+                slow_price(&node, now, takes).refresh(&()).await.expect("an answer");
+            };
+            fleet.spawn(index, refresh)
+        };
+        let loser = refresh(0, 2, 9 * MINUTE);
+        fleet.sleep(MINUTE).await;
+        let winner = refresh(1, 3, 4 * MINUTE);
+        fleet.sleep(MINUTE).await;
+        let renew = async |node: Host| price(&node, 4).max_age(MINUTE).call(&()).await.unwrap().id;
+        fleet.spawn(0, renew).join().await;
+        winner.join().await;
+        fleet.sleep(MINUTE).await;
+        let before = call(&fleet, 0, 8).await;
+        loser.join().await;
+        fleet.sleep(MINUTE).await;
+        assert!([3, 4].contains(&before), "{before}");
+        assert_eq!([call(&fleet, 0, 9).await, call(&fleet, 1, 9).await], [before; 2]);
+    });
+}
+
+#[test]
 fn refresh_and_forget_reach_the_shared_answer_while_the_inner_tool_has_a_variant() {
     for forgets in [false, true] {
         sim::fleet(1).seeds(1).run(async |fleet| {

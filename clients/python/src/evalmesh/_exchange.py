@@ -240,7 +240,7 @@ class Exchange(Lookup):
                 is_same = await made.repeat(self._claim, self._variable, self._blocking)
                 self._is_volatile |= not is_same
         # For a tape, the node says so.
-        is_refresh = self.is_memoised and self._policy == "write-only" and not self._is_taped()
+        is_refresh = self._is_refresh() and not self._is_taped()
         if is_refresh and self._claim and self._is_volatile and not was_volatile:
             warn_once(f"the result of `{self.tool.name}` is not cached: {_MOVED}")
         for item in self._items:
@@ -323,12 +323,18 @@ class Exchange(Lookup):
         return event
 
     async def _forget_replaced(self) -> None:
-        """The node takes an abandoned refresh for a failed one, and keeps the old answer. One of
-        version 0.1, which gives no tickets, keeps it after any refresh that is not recorded."""
+        """The node takes an abandoned refresh for a failed one, and keeps the old answer. So it
+        ends as a volatile one, if it can. A node of version 0.1, which gives no tickets, keeps the
+        answer after that too."""
+        if self._parked:
+            (self._claim, self._response), self._parked = self._parked, None
+            self._is_volatile = True
+            with contextlib.suppress(Error):
+                self._has_given_up = not await self._commit(None)
         is_unrecorded = self._has_given_up or (self._is_volatile and not self._ticket)
-        if not (self.is_memoised and self._policy == "write-only" and is_unrecorded):
+        if not (self._is_refresh() and is_unrecorded):
             return
         try:
-            await self._forget(is_refreshed=True)
+            await self._forget()
         except Error as error:
             warn_once(f"an older answer of `{self.tool.name}` may outlive its refresh: {error}")

@@ -65,6 +65,8 @@ class Lookup:
     _has_unfit_former = False
     # Whether this side has abandoned the claim, while the node is still there.
     _has_given_up = False
+    # The claim of such a refresh, kept to tell the node whether it succeeds.
+    _parked: tuple[tuple[_http.Address, str], Connection] | None = None
     _lookup_seconds = 0.0
     pauses: _pauses.Pauses
     # With it, the next node goes on where the lookup has ended.
@@ -136,6 +138,9 @@ class Lookup:
             resumed.close()
         self._hang_up()
         self._is_lost = False
+        parked, self._parked = self._parked, None
+        if parked:
+            parked[1].close()
 
     def leave(self) -> None:
         """As `withdraw`, when the task, tool or event loop that has called it has ended."""
@@ -275,9 +280,6 @@ class Lookup:
             if name in ("item", "claim", "end"):
                 return name, data
 
-    def _millis_since_start(self) -> str:
-        return str(int((_pauses.now() - self._started) * 1000))
-
     def _check_for_circle(self) -> None:
         """A node does not know which calls enclose each other above a claim that was lost."""
         is_unknown = False
@@ -292,7 +294,7 @@ class Lookup:
         self._check_for_circle()
         body = self._body()
         if self._made:
-            body["env"]["=waited"] = self._millis_since_start()
+            body["env"]["=waited"] = str(int((_pauses.now() - self._started) * 1000))
         self._made = _nested.Made(self.request | {"env": body["env"]}, self._started)
         if self.holds_up:
             body["env"] = body["env"] | {"=holds-up": self.holds_up}
@@ -482,6 +484,9 @@ class Lookup:
         """Whether others may wait for this call, and would otherwise pay themselves."""
         return bool(self.request["class"] == "observed")
 
+    def _is_refresh(self) -> bool:
+        return self.is_memoised and self._policy == "write-only"
+
     def _is_taped(self) -> bool:
         return self._tape() is not None
 
@@ -560,19 +565,21 @@ class Lookup:
             sent = body if what.startswith("commit") else to_json(body)
             return await (await _http.post(claim[0], path, sent, blocking)).json() or {}
         except Error as error:
-            self._claim = None
             if error.kind not in ("not_found", "unauthorized") and not isinstance(
                 error, Unavailable
             ):
                 self._give_up(error)
             else:
-                self._is_lost = True
+                self._claim, self._is_lost = None, True
             return None
 
     def _give_up(self, reason: Exception) -> None:
+        self._has_given_up = not isinstance(reason, Unavailable)
+        if self._has_given_up and self._is_refresh() and self._claim and self._response:
+            self._parked = (self._claim, self._response)
+            self._claim = self._response = None
         self._hang_up()
         self._is_lost = False
-        self._has_given_up = not isinstance(reason, Unavailable)
         warn_once(f"the result of `{self.tool.name}` is not cached: {reason}")
 
     @property
@@ -610,12 +617,9 @@ class Lookup:
         finally:
             self.request = request
 
-    async def _forget(self, is_refreshed: bool = False) -> bool:
+    async def _forget(self) -> bool:
         while True:
-            body = self._body()
-            if is_refreshed:
-                body["env"] |= {"=refreshed": "yes", "=waited": self._millis_since_start()}
-            outcome = await (await _node.post("/v1/forget", body, self._blocking)).json()
+            outcome = await (await _node.post("/v1/forget", self._body(), self._blocking)).json()
             if "env" not in outcome:
                 return bool(outcome["forgotten"])
             self.tool.variables.update(outcome["env"])
