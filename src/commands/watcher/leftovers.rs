@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::processes::UnitId;
 use super::{Exposure, Watcher, exists};
 use crate::commands::key::input;
 use crate::observe::Change;
@@ -15,6 +16,8 @@ use crate::observe::Change;
 pub(super) struct Leftovers {
     /// The directories that a script makes if they are missing, and the files that it removes.
     renewed: HashSet<PathBuf>,
+    /// The directories and links that a script has tried to make, even if they were there.
+    pub(super) asked_for: HashSet<(PathBuf, UnitId)>,
     /// The first one that a script has used or kept, or that a compiler has come across.
     pub(super) used: Option<PathBuf>,
 }
@@ -22,6 +25,12 @@ pub(super) struct Leftovers {
 impl Watcher<'_> {
     /// Notes an attempt after which a path is the same whether or not it was there.
     pub(super) fn note_renewal(&mut self, path: &Path, change: Change<'_>) {
+        let unit = self.processes.unit();
+        if matches!(change, Change::CreateDir | Change::Link { .. })
+            && self.processes.units[unit].script_folder.is_some()
+        {
+            self.leftovers.asked_for.insert((path.to_owned(), unit));
+        }
         if !self.is_in_script_folder(path) {
             return;
         }

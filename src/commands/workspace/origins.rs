@@ -17,7 +17,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::environment::Environment;
-use crate::commands::key::input::Input;
+use crate::commands::key::input::{self, Input};
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::refuted::Supplier;
@@ -57,23 +57,26 @@ pub(crate) enum Origin {
     Built(u32),
 }
 
-/// What a job has left at a path that has no origin of that job.
+/// What a build script has left at a path, where an origin cannot tell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Remnant {
     Directory,
     /// A symlink with this target.
     Link(OsString),
-    /// A file that another job has overwritten since.
-    Overwritten,
+    /// A file with this fingerprint, which the script of another build may overwrite.
+    File(Digest),
 }
 
 impl Remnant {
-    /// That of a directory or symlink.
     pub(crate) fn at(path: &Path) -> Option<Self> {
-        match fs::read_link(path) {
-            Ok(target) => Some(Self::Link(target.into_os_string())),
-            Err(_) => path.is_dir().then_some(Self::Directory),
-        }
+        let entry = fs::symlink_metadata(path).ok()?;
+        Some(if entry.is_dir() {
+            Self::Directory
+        } else if entry.is_symlink() {
+            Self::Link(fs::read_link(path).ok()?.into_os_string())
+        } else {
+            Self::File(input::of_entry(path, &Ok(entry)))
+        })
     }
 }
 
@@ -81,7 +84,7 @@ impl Remnant {
 pub(crate) struct Lost<'a> {
     pub(crate) path: &'a Path,
     pub(crate) recipe: u32,
-    /// `None` for a file that has been changed or removed, but not by another job.
+    /// `None` for a file whose origin no longer holds.
     pub(crate) remnant: Option<&'a Remnant>,
 }
 
@@ -92,7 +95,7 @@ type Seal = (Stamp, u32);
 #[derive(Debug, Default)]
 pub(crate) struct Generated {
     pub(crate) files: Vec<(PathBuf, Origin)>,
-    /// The directories and symlinks of build scripts, each with its recipe.
+    /// Each with the recipe of its script.
     pub(crate) remnants: Vec<(OsString, Remnant, u32)>,
     pub(crate) recipes: Recipes,
     /// For each recipe, the variables with which its tool ran.
@@ -234,8 +237,7 @@ impl Origins {
         let stamped = |(path, origin): &(PathBuf, Origin)| {
             Some((path.as_os_str().to_owned(), (seal(path)?, *origin)))
         };
-        let new_files: HashMap<_, _> = new.files.iter().filter_map(stamped).collect();
-        old.note_overwritten(new_files.keys());
+        let new_files = new.files.iter().filter_map(stamped).collect();
         let old_files = std::mem::take(&mut old.files);
         let mut builder = RecipesBuilder::default();
         let copied =
@@ -270,17 +272,6 @@ impl Origins {
         let live: BTreeSet<_> = self.files.values().filter_map(recipe).collect();
         let is_of_live = |(_, file): &(_, _)| recipe(file).is_some_and(|it| live.contains(&it));
         self.files.extend(outdated.into_iter().filter(is_of_live));
-    }
-
-    /// The tool's own files have a recipe without sources. It looks after these itself.
-    fn note_overwritten<'a>(&mut self, paths: impl Iterator<Item = &'a OsString>) {
-        for path in paths {
-            if let Some((_, Origin::Built(recipe))) = self.files.remove(path)
-                && self.recipes.sources_of(recipe).next().is_some()
-            {
-                self.remnants.push((path.clone(), Remnant::Overwritten, recipe));
-            }
-        }
     }
 
     /// Keeps those whose recipes have been `copied`.

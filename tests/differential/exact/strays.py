@@ -95,21 +95,24 @@ r#"include!(concat!(env!("OUT_DIR"), "/dir/one"))"#"""
         self.check_edit(crate_with_macros([body], expects(1)),
                         crate_with_macros([body.replace(makes, "")], expects(1)))
 
-    def check_damage(self, files, damage, repair="cargo clean"):
+    def check_damage(self, files, damage, repair="cargo clean", runs_twice=False):
         """Only the script can undo the damage, and cargo does not run it until the repair."""
         self.checkout(files)
         self.passes("cargo build -q")
+        if runs_twice:
+            self.write({"build.rs": files["build.rs"] + "\n"})
+            self.passes("cargo build -q")
         self.prepare(damage)
         for _ in range(2):
             self.assertNotEqual(self.observed(f"{TEST} --lib").status, 0)
         self.prepare(repair)
         self.passes(f"{TEST} --lib")
 
-    def check_damaged_asset(self, script, check, damage, repair="cargo clean"):
+    def check_damaged_asset(self, script, check, damage, **options):
         script = f'let asset = {OUT_DIR}.join("asset"); {script}'
         test = f"""#[test] fn probe() {{ let out = std::path::Path::new(env!("OUT_DIR")); {check} }}"""
         files = crate_with_script(script) | {"src/lib.rs": test}
-        self.check_damage(files, f"find target -name asset -prune -exec {damage} {{}} +", repair)
+        self.check_damage(files, f"find target -name asset -prune -exec {damage} {{}} +", **options)
 
     @needs("cargo")
     def test_a_file_of_a_kept_script_is_gone(self):
@@ -118,7 +121,7 @@ r#"include!(concat!(env!("OUT_DIR"), "/dir/one"))"#"""
     @needs("cargo")
     def test_a_test_lists_the_directory_of_a_lost_file(self):
         check = "assert_eq!(out.read_dir().unwrap().count(), 1)"
-        self.check_damaged_asset(WRITES_ASSET, check, "rm", "touch build.rs")
+        self.check_damaged_asset(WRITES_ASSET, check, "rm", repair="touch build.rs")
 
     @needs("cargo")
     def test_a_macro_lists_the_directory_of_a_lost_file(self):
@@ -130,17 +133,19 @@ r#"include!(concat!(env!("OUT_DIR"), "/dir/one"))"#"""
     def test_a_file_of_a_kept_script_has_lost_its_mode(self):
         script = 'std::fs::copy("/bin/true", asset).unwrap();'
         check = 'std::process::Command::new(out.join("asset")).status().unwrap();'
-        self.check_damaged_asset(script, check, "chmod -x", "touch build.rs")
+        self.check_damaged_asset(script, check, "chmod -x", repair="touch build.rs")
 
     @needs("cargo")
     def test_a_directory_of_a_kept_script_is_gone(self):
         check = 'std::fs::write(out.join("asset/file"), "").unwrap();'
-        self.check_damaged_asset("std::fs::create_dir_all(asset).unwrap();", check, "rm -r")
+        script = "std::fs::create_dir_all(asset).unwrap();"
+        self.check_damaged_asset(script, check, "rm -r", runs_twice=True)
 
     @needs("cargo")
     def test_a_symlink_of_a_kept_script_is_gone(self):
-        script = 'std::os::unix::fs::symlink("../../src", "target/debug/asset").unwrap(); drop(asset);'
-        self.check_damaged_asset(script, 'std::fs::read("target/debug/asset/lib.rs").unwrap();', "rm")
+        script = 'let _ = (asset, std::os::unix::fs::symlink("../../src", "target/debug/asset"));'
+        check = 'std::fs::read("target/debug/asset/lib.rs").unwrap();'
+        self.check_damaged_asset(script, check, "rm")
 
     @needs("cargo")
     def test_another_build_overwrites_the_file_of_a_kept_script(self):
@@ -152,6 +157,15 @@ assert_eq!(std::fs::read_to_string("target/profile").unwrap(), "release") }"""
             self.passes(command)
         self.prepare("touch build.rs")
         self.assert_fails_as_bare(f"{TEST} --lib")
+
+    @needs("cargo")
+    def test_another_build_may_write_the_same_file_again(self):
+        test = '#[test] fn probe() { std::fs::read("target/asset").unwrap(); }'
+        script = 'std::fs::write("target/asset", "same").unwrap();'
+        self.checkout(crate_with_script(script) | {"src/lib.rs": test})
+        for command in ["cargo build -q", "cargo check -q --release", f"{TEST} --lib"]:
+            self.passes(command)
+        self.assertTrue(self.is_green(f"{TEST} --lib"))
 
     @needs("cargo")
     def test_a_test_removed_the_file_of_a_script_before_an_edit(self):

@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::slice::from_ref;
 use std::sync::Arc;
 
 use super::listings::Listings;
@@ -84,21 +85,29 @@ impl Watcher<'_> {
         Generated { recipes: builder.built, ..generated }
     }
 
-    /// The directories and symlinks that build scripts have made in a cache. `recipes` has the
-    /// recipe for the writers of a file, and for whether that is a lock file.
+    /// `recipes` has the recipe for the writers of a file, and for whether that is a lock file.
     fn remnants_of_scripts(
         &self,
         recipes: &HashMap<(&Vec<UnitId>, bool), u32>,
     ) -> Vec<(OsString, Remnant, u32)> {
-        let is_script = |unit: &UnitId| self.processes.units[*unit].script_folder.is_some();
-        let made = self.writers.iter().filter(|(path, writers)| {
-            writers.iter().any(is_script) && self.rules.kind(path).is_built()
-        });
-        let remnant = |(path, writers): (&PathBuf, _)| {
-            let recipe = *recipes.get(&(writers, false))?;
+        let written = self.writers.iter().map(|(path, writers)| (path, writers.as_slice()));
+        let asked_for = self.leftovers.asked_for.iter().map(|(path, it)| (path, from_ref(it)));
+        let remnant = |(path, writers): (&PathBuf, &[UnitId])| {
+            let units = &self.processes.units;
+            let folder = writers.iter().find_map(|it| units[*it].script_folder.as_ref())?;
+            let counts = match self.rules.kind(path) {
+                // No other build writes into a script's own directory.
+                PathKind::Cache(Contents::Built) => {
+                    !path.starts_with(folder) || !path.symlink_metadata().ok()?.is_file()
+                }
+                // The project's files are inputs as they are, whoever has written them.
+                PathKind::Ordinary => !self.is_own_file(path) && path.is_file(),
+                _ => false,
+            };
+            let recipe = *recipes.get(&(&writers.to_vec(), false)).filter(|_| counts)?;
             Some((path.as_os_str().to_owned(), Remnant::at(path)?, recipe))
         };
-        made.filter_map(remnant).collect()
+        written.chain(asked_for).filter_map(remnant).collect()
     }
 
     /// The inputs that follow from the uses of a job.
