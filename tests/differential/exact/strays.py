@@ -110,7 +110,8 @@ r#"include!(concat!(env!("OUT_DIR"), "/dir/one"))"#"""
 
     def check_damaged_asset(self, script, check, damage, **options):
         script = f'let asset = {OUT_DIR}.join("asset"); {script}'
-        test = f"""#[test] fn probe() {{ let out = std::path::Path::new(env!("OUT_DIR")); {check} }}"""
+        test = f"""#[test] fn probe() {{
+let out = std::path::Path::new(env!("OUT_DIR")); {check} }}"""
         files = crate_with_script(script) | {"src/lib.rs": test}
         self.check_damage(files, f"find target -name asset -prune -exec {damage} {{}} +", **options)
 
@@ -127,7 +128,8 @@ r#"include!(concat!(env!("OUT_DIR"), "/dir/one"))"#"""
     def test_a_macro_lists_the_directory_of_a_lost_file(self):
         script = crate_with_script(f'let asset = {OUT_DIR}.join("asset"); {WRITES_ASSET}')
         files = crate_with_macros(["fs::read_dir(out()).unwrap().count()"], expects(1))
-        self.check_damage(files | {"build.rs": script["build.rs"]}, "find target -name asset -delete")
+        files["build.rs"] = script["build.rs"]
+        self.check_damage(files, "find target -name asset -delete")
 
     @needs("cargo")
     def test_a_file_of_a_kept_script_has_lost_its_mode(self):
@@ -253,7 +255,8 @@ std::process::Command::new(concat!(env!("OUT_DIR"), "/tool")).status().unwrap();
     @needs("make")
     def test_a_file_that_was_overwritten_is_new_the_next_time(self):
         temporary = self.enterContext(tempfile.TemporaryDirectory())
-        for name, key, then in [("temporary", f"{temporary}/key", ""), ("removed", "key", "&& rm key")]:
+        for name, key, then in [("temporary", f"{temporary}/key", ""),
+                                ("removed", "key", "&& rm key")]:
             with self.subTest(name):
                 recipe = f"umask 077; echo 1 >{key}; test $$(stat -c %a {key}) = 644 {then}"
                 self.checkout({"Makefile": f"test:\n\t{recipe}\n"}, name)
