@@ -445,7 +445,11 @@ impl Run {
         }?;
         if is_generator && reply.status.is_ok() {
             let tracked = tracked();
-            Unshared::of(&self.host).set(self.name(), tracked.is_volatile || tracked.has_asked());
+            // A refresh is volatile too if its client could not send the result.
+            if self.has_claim || !tracked.is_volatile {
+                let is_unshared = tracked.is_volatile || tracked.has_asked();
+                Unshared::of(&self.host).set(self.name(), is_unshared);
+            }
         }
         add_items(&mut reply, live.change(Spool::items));
         Ok(reply)

@@ -416,3 +416,17 @@ test("a refresh without a recordable result retracts only what came before it", 
   equal(await cached(), 5);
   await warnings();
 });
+
+test("a stream is still shared after a refresh without a recordable result", async () => {
+  async function* numbers(): AsyncGenerator<number, unknown> {
+    const number = ran.push(0);
+    yield* [number, number];
+    return number === 1 ? Symbol() : undefined;
+  }
+  const cached = tool("numbers", numbers, { ...observed, version: 1, key: null });
+  await collect(cached.options({ policy: "write-only" })());
+  const [first, second] = [cached(), cached()];
+  deepEqual([(await first.next()).value, (await second.next()).value], [2, 2]);
+  deepEqual([await collect(first), await collect(second), ran.length], [[2], [2], 2]);
+  await warnings();
+});

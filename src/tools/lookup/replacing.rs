@@ -72,6 +72,14 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             last = question;
             let Ok(hit) = found else { break };
             let record = self.host.record_or_successor(&hit.answer).await?;
+            if let (Some(record), Some(refreshed_at)) = (&record, asked.refreshed_at)
+                && record.began_at() > refreshed_at
+                && record.made_at() <= self.host.now()
+                && record.producer == self.host.id().await?
+            {
+                // A later run has ended just now.
+                break;
+            }
             inputs.extend(record.and_then(|it| it.trace?.inputs_digest()));
             if self.host.forget(Forget::Answer(hit.question.id)).await?.is_empty() {
                 break;

@@ -512,6 +512,7 @@ class Lookup:
         return Answer(self.tool.decode(end["value"]), end["origin"], end["id"])
 
     def _track(self, read: dict[str, Any]) -> dict[str, Any] | None:
+        self._is_volatile |= read["kind"] == "volatile"
         if os.path.isabs(read.get("path", "")) and self._may_depend_on_checkout():
             # In another checkout, the same code may arrive at another path.
             finish(self._track_variable(_inputs.CHECKOUT + self.tool.name, blocking=True))
