@@ -331,9 +331,7 @@ impl Tape {
         let temporary = path.with_extension(format!("{}.new", std::process::id()));
         let mut read = lock(&self.read);
         let written = File::create(&temporary).and_then(|mut file| {
-            if let Ok(old) = fs::metadata(&path) {
-                copy_access(&old, &file);
-            }
+            copy_access(&path, &file);
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             fs::rename(&temporary, &path)
@@ -351,20 +349,34 @@ impl Tape {
     }
 }
 
-/// Keeps a private tape private, and readable for its owner if root records. Where the owner cannot
-/// be kept, the mode would be for other people, so the file stays as any new one.
-fn copy_access(old: &fs::Metadata, new: &File) {
+/// Gives a new tape the readers of the `old` one. Where its owner or group cannot be kept, the mode
+/// would be for other people, so the file stays as any new one. Some file systems refuse all this.
+fn copy_access(old: &Path, new: &File) {
+    let Ok(before) = fs::metadata(old) else { return };
     #[cfg(unix)]
     {
         use std::os::unix::fs::{MetadataExt, fchown};
 
-        let _ = fchown(new, Some(old.uid()), Some(old.gid()));
-        if !new.metadata().is_ok_and(|it| it.uid() == old.uid()) {
+        let _ = fchown(new, Some(before.uid()), Some(before.gid()));
+        let group_has_rights = before.mode() & 0o070 != 0;
+        let is_kept = |now: fs::Metadata| {
+            now.uid() == before.uid() && (now.gid() == before.gid() || !group_has_rights)
+        };
+        if !new.metadata().is_ok_and(is_kept) {
             return;
         }
     }
-    // Some file systems have no modes.
-    let _ = new.set_permissions(old.permissions());
+    let _ = new.set_permissions(before.permissions());
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{XattrFlags, fsetxattr, getxattr};
+
+        // No attribute is larger.
+        let (name, mut list) = (c"system.posix_acl_access", vec![0; 64 * 1024]);
+        if let Ok(len) = getxattr(old, name, list.as_mut_slice()) {
+            let _ = fsetxattr(new, name, &list[..len], XattrFlags::empty());
+        }
+    }
 }
 
 fn header() -> String {
