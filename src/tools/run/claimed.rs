@@ -1,7 +1,10 @@
 //! A run for which other callers may wait.
 
+use std::time::Duration;
+
 use super::{INCOMPLETE, NotRecorded, Recording, Returned, Run, UNCACHEABLE};
 use crate::error::EvalError;
+use crate::eval::Answer;
 use crate::memo::Claim;
 use crate::memo::dependency::Dependency;
 use crate::reply::Reply;
@@ -24,10 +27,13 @@ impl Run {
                 ended = claim.superseded() => {
                     drop(claim);
                     // A list may lead to another miss, and a client runs its function only once.
-                    let is_answered =
-                        ended.as_ref().is_ok_and(|it| Dependency::decode_list(&it.reply).is_none());
-                    if may_give_up && is_answered {
-                        return Ok(None);
+                    let answer =
+                        ended.as_ref().ok().filter(|it| Dependency::decode_list(&it.reply).is_none());
+                    if let Some(answer) = answer.filter(|_| may_give_up) {
+                        if !Box::pin(run.has_expired(answer)).await {
+                            return Ok(None);
+                        }
+                        return Ok(Some(Box::pin(run.replace(answer, running.await?)).await));
                     }
                     let (reply, recording) = running.await?;
                     let recorded = match ended {
@@ -46,6 +52,21 @@ impl Run {
             run.callers.freeing_job(&run.host, ending).await.map(Some)
         })
         .await
+    }
+
+    /// Whether a peer's answer, which has come too late to be judged before the run, is too old.
+    async fn has_expired(&self, answer: &Answer) -> bool {
+        let is_fresh = self.host.was_fresh(self.question.id, answer.reply.answer(), Duration::ZERO);
+        matches!(is_fresh.await, Ok(false))
+    }
+
+    /// Records the run in place of such an answer.
+    async fn replace(&self, expired: &Answer, (reply, recording): (Reply, Recording)) -> Returned {
+        let (id, expired) = (self.question.id, expired.reply.answer());
+        if recording.is_err() || self.host.retract(id, expired).await.is_err() {
+            return (reply, None);
+        }
+        (reply, self.record_unclaimed(recording).await)
     }
 
     async fn end_claim(

@@ -1,5 +1,7 @@
 //! An observation that was replaced, or has expired, does not come back.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use evalmesh::placement::Place;
@@ -203,6 +205,30 @@ fn a_refresh_that_was_overtaken_leaves_the_winner_in_spite_of_a_renewal() {
         fleet.sleep(MINUTE).await;
         assert!([3, 4].contains(&before), "{before}");
         assert_eq!([call(&fleet, 0, 9).await, call(&fleet, 1, 9).await], [before; 2]);
+    });
+}
+
+#[test]
+fn a_renewal_begins_only_once_if_the_expired_answer_is_late() {
+    async fn pure_price(node: Host, now: u32, max_age: Duration) -> (u32, u32) {
+        let starts = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&starts);
+        let read = move |_: Call, (): ()| {
+            counted.fetch_add(1, Ordering::SeqCst);
+            async move {
+                tokio::time::sleep(Duration::from_secs(3)).await;
+                Ok::<_, ToolError>(now)
+            }
+        };
+        let tool = node.tool("price", 1, read).pure().key(&()).max_age(max_age);
+        (tool.call(&()).await.expect("an answer").value, starts.load(Ordering::SeqCst))
+    }
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        fleet.spawn(1, |node| pure_price(node, 1, MINUTE)).join().await;
+        fleet.sleep(2 * MINUTE).await;
+        fleet.pause(1, Duration::from_secs(2));
+        assert_eq!(fleet.spawn(0, |node| pure_price(node, 2, MINUTE)).join().await, (2, 1));
+        assert_eq!(fleet.spawn(0, |node| pure_price(node, 3, 9 * MINUTE)).join().await, (2, 0));
     });
 }
 
