@@ -119,7 +119,9 @@ export function define(
   const hasVersion = options.version !== undefined;
   const hasKey = options.key !== undefined;
   const isMemoised = !options.volatile && !options.effectful;
-  const given = { name, identity: options.identity, hasVersion, hasKey, isMemoised };
+  // JavaScript may pass `null` for none.
+  const identity = options.identity ?? undefined;
+  const given = { name, identity, hasVersion, hasKey, isMemoised };
   const isStream = /GeneratorFunction/.test(Object.prototype.toString.call(toolFunction));
   const { version = 0, key } = options;
   const fixed = { name, version, class: classes[0] ?? "tracked", stream: isStream };
@@ -130,7 +132,7 @@ export function define(
     isMemoised,
     isObserved: classes[0] === "observed",
     isTracked: classes.length === 0,
-    isShared: hasVersion && options.identity !== undefined,
+    isShared: hasVersion && identity !== undefined,
     key: key === undefined || key === null ? key : inline(encodePlain(key)),
     mutableKey: typeof key === "object" && key !== null ? key : undefined,
     identity: new Identity(toolFunction, given, new Home(definer)),

@@ -400,7 +400,9 @@ export class Exchange {
 
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
-    const answer = await this.#answerWith(value);
+    // A generator without a result ends with `null` in other languages, and so on a hit.
+    const { isShared, isStream } = this.#tool;
+    const answer = await this.#answerWith(isShared && isStream ? (value ?? null) : value);
     // The node takes an abandoned refresh for a failed one, and keeps the old answer. So it ends as
     // a volatile one, if it can.
     if (this.#parked) {
@@ -427,9 +429,8 @@ export class Exchange {
       this.question.checkArguments();
       this.question.checkCode();
     });
-    // A generator without a result ends with `null` in other languages.
-    const { name, isShared, isStream, isTracked } = this.#tool;
-    const result = this.#encode(isShared && isStream ? (value ?? null) : value);
+    const { name, isStream, isTracked } = this.#tool;
+    const result = this.#encode(value);
     if (!result) return this.answer;
     this.#checkModules();
     const hasInputs = this.#trail.reads.some(([read]) => !isOfModule(read.name));

@@ -44,7 +44,8 @@ export class Identity {
     if (!given.hasVersion && isNative(textOf(toolFunction))) {
       throw new TypeError(`the tool \`${given.name}\` has no source, so it needs a version`);
     }
-    this.former = given.hasVersion ? this.#base : `${this.#base} ${sourceHash(toolFunction)}`;
+    const former = given.identity ?? `node:${home.formerStem}`;
+    this.former = given.hasVersion ? former : `${former} ${sourceHash(toolFunction)}`;
   }
 
   get checkout(): string | undefined {

@@ -15,6 +15,8 @@ const firstCommits = new Map<string, string>();
 export class Home {
   /** The name of the file, without directory and extension. */
   readonly stem: string;
+  /** The same as version 0.1 found it, which needed stack traces to be on. */
+  readonly formerStem: string;
   readonly #file: string;
   readonly #package?: string;
   #root?: string;
@@ -31,6 +33,7 @@ export class Home {
 
     const stack = String(trace.stack);
     this.stem = parse(/([^/\\ (]+?)(?:\?[^/\n]*)?:\d+:\d+\)?$/m.exec(stack)?.[1] ?? "").name;
+    this.formerStem = limit > 0 ? this.stem : "";
     const frame = /^\s*at (?:.*? \((.+):\d+:\d+\)|(?:async )?(.+):\d+:\d+)$/m.exec(stack);
     const place = frame?.[1] ?? frame?.[2] ?? "-";
     this.#file = place.startsWith("file:///") ? fileURLToPath(place) : resolve(place);

@@ -429,3 +429,31 @@ test("the value of a parameter such as `password` is not on a tape", async () =>
   deepEqual(readFileSync("login.jsonl", "utf8").match(/<secret>|pw1|Zebra/g)?.length, 2);
   ok(!/pw1|Zebra/.test(readFileSync("login.jsonl", "utf8")));
 });
+
+test("an identity of null keeps the tools of two files apart", async () => {
+  const options = "identity: null, version: 1, key: null";
+  const one = await load("const f = () => 1;", { options, file: "one.mjs" });
+  const two = await load("const f = () => 2;", { options, file: "two.mjs" });
+  deepEqual([await one(), await two()], [1, 2]);
+});
+
+test("a shared stream without a result ends with null on a miss and on a hit", async () => {
+  function* empty(): Generator<never, void> {
+    ran.push(0);
+    yield* [];
+  }
+  const shared = tool("empty", empty, { pure: true, identity: "empty", version: 1, key: null });
+  const ends = [(await shared().next()).value, (await shared().next()).value];
+  deepEqual([ends, ran.length], [[null, null], 1]);
+});
+
+test("an answer that version 0.1 has recorded without stack traces is found", async () => {
+  const options = { observed: true, version: 1, key: null };
+  const first = await tool("untraced", () => ran.push(0), { ...options, identity: "node:" })();
+  const limit = Error.stackTraceLimit;
+  Error.stackTraceLimit = 0;
+  const present = tool("untraced", () => ran.push(0), options);
+  Error.stackTraceLimit = limit;
+  process.env.EVALMESH_OLD_ANSWERS = "1";
+  equal(await present(), first);
+});
