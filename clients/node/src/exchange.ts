@@ -400,9 +400,8 @@ export class Exchange {
 
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
-    // A generator without a result ends with `null` in other languages, and so on a hit.
-    const { isShared, isStream } = this.#tool;
-    const answer = await this.#answerWith(isShared && isStream ? (value ?? null) : value);
+    // A function without a result gives `null` in other languages, and so on a hit.
+    const answer = await this.#answerWith(this.#tool.isShared ? (value ?? null) : value);
     // The node takes an abandoned refresh for a failed one, and keeps the old answer. So it ends as
     // a volatile one, if it can.
     if (this.#parked) {

@@ -447,6 +447,12 @@ test("a shared stream without a result ends with null on a miss and on a hit", a
   deepEqual([ends, ran.length], [[null, null], 1]);
 });
 
+test("a shared tool without a result gives null on a miss and on a hit", async () => {
+  const options = { pure: true, identity: "nothing", version: 1, key: null };
+  const shared = tool("nothing", (): unknown => void ran.push(0), options);
+  deepEqual([await shared(), await shared(), ran.length], [null, null, 1]);
+});
+
 test("an answer that version 0.1 has recorded without stack traces is found", async () => {
   const options = { observed: true, version: 1, key: null };
   const first = await tool("untraced", () => ran.push(0), { ...options, identity: "node:" })();
