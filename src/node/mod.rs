@@ -106,9 +106,10 @@ pub(crate) use crate::cassette::Selection;
 pub(crate) use crate::cassette::refutations;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::error::EvalError;
-use crate::fabric::ExtendedInput;
+pub(crate) use crate::fabric::Delay;
 #[cfg(all(unix, feature = "cli"))]
-pub(crate) use crate::fabric::{Delay, Download};
+pub(crate) use crate::fabric::Download;
+use crate::fabric::ExtendedInput;
 use crate::id::NodeId;
 use crate::identity::Identity;
 use crate::request::{Accept, Name};

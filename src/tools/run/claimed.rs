@@ -27,8 +27,8 @@ impl Run {
                 ended = claim.superseded() => {
                     drop(claim);
                     // A list may lead to another miss, and a client runs its function only once.
-                    let answer =
-                        ended.as_ref().ok().filter(|it| Dependency::decode_list(&it.reply).is_none());
+                    let is_reply = |it: &&Answer| Dependency::decode_list(&it.reply).is_none();
+                    let answer = ended.as_ref().ok().filter(is_reply);
                     if let Some(answer) = answer.filter(|_| may_give_up) {
                         if !Box::pin(run.has_expired(answer)).await {
                             return Ok(None);

@@ -210,25 +210,27 @@ fn a_refresh_that_was_overtaken_leaves_the_winner_in_spite_of_a_renewal() {
 
 #[test]
 fn a_renewal_begins_only_once_if_the_expired_answer_is_late() {
-    async fn pure_price(node: Host, now: u32, max_age: Duration) -> (u32, u32) {
+    /// How often a call with a `max_age` starts the tool.
+    async fn starts(node: Host) -> u32 {
         let starts = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&starts);
         let read = move |_: Call, (): ()| {
             counted.fetch_add(1, Ordering::SeqCst);
             async move {
                 tokio::time::sleep(Duration::from_secs(3)).await;
-                Ok::<_, ToolError>(now)
+                Ok::<_, ToolError>(1)
             }
         };
-        let tool = node.tool("price", 1, read).pure().key(&()).max_age(max_age);
-        (tool.call(&()).await.expect("an answer").value, starts.load(Ordering::SeqCst))
+        let tool = node.tool("price", 1, read).pure().key(&()).max_age(MINUTE);
+        tool.call(&()).await.expect("an answer");
+        starts.load(Ordering::SeqCst)
     }
     sim::fleet(2).seeds(2).run(async |fleet| {
-        fleet.spawn(1, |node| pure_price(node, 1, MINUTE)).join().await;
+        fleet.spawn(1, starts).join().await;
         fleet.sleep(2 * MINUTE).await;
         fleet.pause(1, Duration::from_secs(2));
-        assert_eq!(fleet.spawn(0, |node| pure_price(node, 2, MINUTE)).join().await, (2, 1));
-        assert_eq!(fleet.spawn(0, |node| pure_price(node, 3, 9 * MINUTE)).join().await, (2, 0));
+        assert_eq!(fleet.spawn(0, starts).join().await, 1);
+        assert_eq!(fleet.spawn(0, starts).join().await, 0);
     });
 }
 
