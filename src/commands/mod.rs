@@ -56,7 +56,7 @@ use self::lookup::cache::{Cache, ListId};
 use self::lookup::test_files::Notes;
 use self::lookup::turn::{self, Turn};
 pub(crate) use self::lookup::{explain, nested, view};
-pub(crate) use self::parts::{FileTally, PartCache, Tally, Terms, stand_in};
+pub(crate) use self::parts::{FileTally, PartCache, Tally, Terms, stand_in, stand_in_with_timeout};
 use self::progress::Progress;
 pub(crate) use self::reasons::all_files_run::AllFilesRun;
 pub(crate) use self::reasons::doubt::Doubt;

@@ -192,7 +192,9 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             note!("evalmesh: not cached: {}", one_line(&why.to_string()));
         }
         note_withheld(&for_tools.clone().unwrap_or_default());
-        run_unobserved(argv, timeout, &withheld)
+        let timed = |timeout| stand_in::run_with_timeout(argv, &withheld, timeout);
+        let ended = timeout.filter(|_| is_nested).and_then(timed);
+        ended.unwrap_or_else(|| run_unobserved(argv, timeout, &withheld))
     };
     // A run under such a limit replaces no answer, so none may be used there either.
     let limit = commands::tight_limit().filter(|_| !options.forget).map(Unobserved::Limit);

@@ -1,9 +1,14 @@
 //! This executable as a stand-in for a part of an observed command; see `commands::parts`.
 
 use std::ffi::OsString;
+use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
+use std::process::ExitStatus;
+use std::time::Duration;
 
+use super::store::Store;
+use super::withheld::note_after_end;
 use super::{Invocation, exec};
 use crate::cli::{Failure, exit};
 use crate::client::Policy;
@@ -45,10 +50,22 @@ pub(super) fn run_nested(
     // The outer run cannot warn of a variable that its command has set.
     if !withheld.is_empty()
         && let Ok(Some(question)) = super::parse_question(argv)
+        && let Ok(store) = Store::find(node, &question.dirs.workspace)
     {
-        super::note_withheld(&question.unlisted_among(&question.all_tool_variables()));
+        let has_failed = !matches!(ended, Ok(exit::OK));
+        note_after_end(has_failed, &question.all_tool_variables(), &question, &store.dir);
     }
     Some(ended)
+}
+
+/// Like [`run`], for a nested `evalmesh run --timeout`.
+pub(super) fn run_with_timeout(
+    argv: &[OsString],
+    withheld: &[OsString],
+    timeout: Duration,
+) -> Option<Result<u8, Failure>> {
+    let program = commands::find_program(Path::new(argv.first()?))?;
+    Some(end_like(&program, commands::stand_in_with_timeout(&program, argv, withheld, timeout)?))
 }
 
 /// Whether output goes to a file that an argument names, or to one below such a directory. `grep`
@@ -67,7 +84,12 @@ fn run(
     withheld: &[OsString],
     terms: Terms,
 ) -> Option<Result<u8, Failure>> {
-    Some(match commands::stand_in(program.to_owned(), argv, withheld, terms)? {
+    Some(end_like(program, commands::stand_in(program.to_owned(), argv, withheld, terms)?))
+}
+
+/// Ends this process with the program's signal, or returns its status.
+fn end_like(program: &Path, ended: io::Result<ExitStatus>) -> Result<u8, Failure> {
+    match ended {
         Ok(status) => {
             status.signal().inspect(|signal| observe::end_with_signal(*signal));
             Ok(commands::shell_status(status))
@@ -75,5 +97,5 @@ fn run(
         Err(error) => {
             Err(Failure::new(exit::FAILED, format!("{}: {error}", program.display()), None))
         }
-    })
+    }
 }

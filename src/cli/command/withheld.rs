@@ -23,8 +23,19 @@ pub(super) fn note_withheld(names: &[String]) {
 
 /// Names all of them after a failure, and otherwise those that the command seems to read.
 pub(super) fn note_after(outcome: &Outcome, question: &Question, data_dir: &Path) {
-    let for_tools = question.unlisted_among(&outcome.tool_variables);
-    if outcome.status != 0 && outcome.signal.is_none() {
+    let has_failed = outcome.status != 0 && outcome.signal.is_none();
+    note_after_end(has_failed, &outcome.tool_variables, question, data_dir);
+}
+
+/// The same for a command whose tools read the variables of these patterns.
+pub(super) fn note_after_end(
+    has_failed: bool,
+    patterns: &[String],
+    question: &Question,
+    data_dir: &Path,
+) {
+    let for_tools = question.unlisted_among(patterns);
+    if has_failed {
         let mut names = question.unlisted_variables();
         names.sort_compact_by_key(|name| !for_tools.contains(name));
         return note_withheld(&names);

@@ -33,7 +33,7 @@ pub(crate) use self::message::Terms;
 use self::message::{Begin, End, Order};
 use self::running::Running;
 use self::shares::Shares;
-pub(crate) use self::stand_in::stand_in;
+pub(crate) use self::stand_in::{stand_in, stand_in_with_timeout};
 pub(crate) use self::store::PartCache;
 use self::store::{Ending, Failure, Store};
 pub(crate) use self::test_files::FileTally;

@@ -6,12 +6,17 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use super::message::{Begin, Chunks, End, Message, Order, Terms};
+use crate::commands::TIMEOUT_STATUS;
 use crate::commands::key::identity::Identity;
 use crate::commands::key::streams::Streams;
 use crate::commands::reasons::unrecordable::MAX_OUTPUT_BYTES;
-use crate::observe::{self, Access, Change, Channel, Command, EventSink, Process, Untracked};
+use crate::commands::timer::Timer;
+use crate::observe::{
+    self, Access, Change, Channel, Command, Ended, EventSink, Process, Untracked,
+};
 
 /// Replays or runs a program as a part of the command that observes this process. `None` means that
 /// it has not run, and that the caller should execute it.
@@ -21,21 +26,9 @@ pub(crate) fn stand_in(
     withheld: &[OsString],
     terms: Terms,
 ) -> Option<io::Result<ExitStatus>> {
-    observe::become_stand_in();
-    if !observe::has_room_for_stand_in() || !observe::can_pass_output_on() {
-        return None;
-    }
+    let (command, streams) = take_place(&program, line, withheld)?;
     let argv = line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect::<Option<_>>()?;
-    let env: Vec<_> = std::env::vars_os().filter(|(name, _)| !withheld.contains(name)).collect();
-    let (cwd, streams) = (std::env::current_dir().ok()?, Streams::current());
-    let command = Command {
-        program: program.clone(),
-        args: line.to_vec(),
-        env: env.clone(),
-        cwd: cwd.clone(),
-        has_empty_stdin: streams.has_empty_stdin,
-        pipes_appended_output: false,
-    };
+    let (env, cwd) = (command.env.clone(), command.cwd.clone());
     let identity = Identity::current();
     let is_leader = observe::leads_process_group();
     let descriptors = observe::low_descriptors(&env);
@@ -53,6 +46,48 @@ pub(crate) fn stand_in(
             }
         }
     }
+}
+
+/// Runs a nested command that has a `--timeout`, and so is no part. `timeout(1)` would move it to
+/// another process group, which gets neither keys nor Ctrl-C. `None` as for [`stand_in`].
+pub(crate) fn stand_in_with_timeout(
+    program: &Path,
+    line: &[OsString],
+    withheld: &[OsString],
+    timeout: Duration,
+) -> Option<io::Result<ExitStatus>> {
+    let (command, _) = take_place(program, line, withheld)?;
+    let timer = Timer::start(timeout);
+    let ended = observe::stand_in_for(&command, &mut Recorder { end: End::default(), len: 0 });
+    let has_expired = timer.stop();
+    match ended {
+        // A wait status has the exit code in its second byte.
+        Ok(_) if has_expired => Some(Ok(ExitStatus::from_raw(i32::from(TIMEOUT_STATUS) << 8))),
+        Ok(ended) => Some(status_of(&ended)),
+        Err(error) => has_started(&error).then_some(Err(error)),
+    }
+}
+
+/// Makes this process a stand-in, and describes the program. `None` if the program would notice.
+fn take_place(
+    program: &Path,
+    line: &[OsString],
+    withheld: &[OsString],
+) -> Option<(Command, Streams)> {
+    observe::become_stand_in();
+    if !observe::has_room_for_stand_in() || !observe::can_pass_output_on() {
+        return None;
+    }
+    let streams = Streams::current();
+    let command = Command {
+        program: program.to_owned(),
+        args: line.to_vec(),
+        env: std::env::vars_os().filter(|(name, _)| !withheld.contains(name)).collect(),
+        cwd: std::env::current_dir().ok()?,
+        has_empty_stdin: streams.has_empty_stdin,
+        pipes_appended_output: false,
+    };
+    Some((command, streams))
 }
 
 fn ask(command: &Command, message: &Message) -> Option<Vec<u8>> {
@@ -77,8 +112,7 @@ fn run(
     let mut recorder = Recorder { end: End { output, ..End::default() }, len: 0 };
     let ended = match observe::stand_in_for(command, &mut recorder) {
         Ok(ended) => ended,
-        // Only errors of the system come before the program has started.
-        Err(error) => return error.raw_os_error().is_none().then_some((Err(error), None)),
+        Err(error) => return has_started(&error).then_some((Err(error), None)),
     };
     let crash = crate::commands::crash_status(ended.status);
     let reply = ask(
@@ -90,14 +124,22 @@ fn run(
             ..recorder.end
         }),
     );
-    let status = match ended.output_error {
+    Some((status_of(&ended), reply.and_then(|reply| postcard::from_bytes(&reply).ok())))
+}
+
+/// Only errors of the system come before the program has started.
+fn has_started(error: &io::Error) -> bool {
+    error.raw_os_error().is_none()
+}
+
+fn status_of(ended: &Ended) -> io::Result<ExitStatus> {
+    match ended.output_error {
         // The program wrote to a pipe of ours, and could not see the error.
         Some(error) if ended.status.success() && error != io::ErrorKind::BrokenPipe => {
             Err(cannot_print(&error.into()))
         }
         _ => Ok(ended.status),
-    };
-    Some((status, reply.and_then(|reply| postcard::from_bytes(&reply).ok())))
+    }
 }
 
 fn print(chunks: &Chunks) -> io::Result<ExitStatus> {

@@ -128,6 +128,18 @@ class Processes(Case):
         # timeout exits with the second status if it has not yet noted the id of its child.
         self.assertIn(int(done.stdout), [-signal.SIGINT, 128 + signal.SIGINT], done)
 
+    def test_a_nested_run_with_a_timeout_reads_the_terminal(self):
+        files = {"step": sh("echo ready", "read -r key", 'test "$key" = q'),
+                 "job": sh("$RUN --timeout 20s ./step", "exit")}
+        done = self.at_a_terminal(files, "./job", "q\n")
+        self.assertEqual(done.stdout, "0\n", done)
+
+    def test_the_timeout_of_a_nested_run_ends_its_children_and_nothing_else(self):
+        self.checkout({"step": sh("sleep 600 &", "wait"),
+                       "job": sh("$RUN --timeout 1s ./step | cat",
+                                 "$RUN --timeout 1s ./step", "echo $?")})
+        self.assertEqual(self.passes("./job").stdout, "124\n")
+
     def check_key_arrives(self, setup, keys):
         files = {"job.py": READS_KEY.format(setup)}
         done = self.at_a_terminal(files, f"{sys.executable} -I -S job.py", keys)

@@ -142,6 +142,9 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
     def test_a_nested_run_limits_the_age_of_its_answer(self):
         self.check_terms_of_a_nested_run("$RUN --max-age 1s")
 
+    def test_a_nested_run_has_a_time_limit(self):
+        self.check_terms_of_a_nested_run("$RUN --timeout 1m")
+
     def test_a_variable_asks_to_verify_a_nested_run(self):
         self.check_terms_of_a_nested_run("EVALMESH_VERIFY=100 $RUN")
 

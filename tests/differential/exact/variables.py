@@ -224,6 +224,13 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
                        "job": sh("CPATH=include $RUN cat title")})
         self.assertIn("CPATH", self.passes("./job").stderr)
 
+    def test_a_nested_run_names_any_other_variable_once(self):
+        self.checkout({"evalmesh.toml": f'variables = ["PATH", "RUN", "{self.base.name}"]\n',
+                       "job": sh("UNHEARD_OF=1 $RUN cat title")})
+        for is_named in [True, False]:
+            self.assertEqual("UNHEARD_OF" in self.passes("./job").stderr, is_named)
+            self.retitle()
+
     @needs("make")
     def test_a_variable_that_a_makefile_expands_is_not_withheld_in_silence(self):
         self.checkout({"evalmesh.toml": 'variables = ["PATH"]\n',
