@@ -114,6 +114,15 @@ fn sockets_are_not_supported() {
 }
 
 #[test]
+fn a_name_lookup_fails_and_in_version_2_traps() {
+    let code = wat::parse_str(include_str!("../fixtures/name-lookup.wat")).expect("a component");
+    let mut request = Request::new(Program::wasm(code));
+    assert_eq!(run(request.clone()).expect("a reply").status, Status::Exit(0));
+    request.program.abi = 2;
+    assert_eq!(run(request).expect("a reply").status, Status::Trap(TrapCode::Contract));
+}
+
+#[test]
 fn an_import_that_the_host_lacks_traps_only_when_it_is_called() {
     // Like the real interface, it has a resource of its own, and uses one of the host.
     let imports = r#"

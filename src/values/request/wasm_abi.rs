@@ -56,7 +56,9 @@ fn function_needs_v3(name: &[u8]) -> bool {
 /// Searches a component's import section as text, in which the names are stored unchanged.
 fn interfaces_need_v3(imports: &[u8]) -> bool {
     let text = String::from_utf8_lossy(imports);
-    ["wasi:filesystem/", "wasi:http/", "evalmesh:guest/fabric"].iter().any(|it| text.contains(it))
+    ["wasi:filesystem/", "wasi:http/", "wasi:sockets/ip-name-lookup", "evalmesh:guest/fabric"]
+        .iter()
+        .any(|it| text.contains(it))
 }
 
 /// Calls between components go through adapters, whose checks differ between the wasmtime of 0.1.0
@@ -140,6 +142,8 @@ mod tests {
         for (name, abi) in [
             ("wasi:cli/stdout@0.2.0", V2),
             ("wasi:filesystem/types@0.2.6", V3),
+            ("wasi:sockets/tcp@0.2.0", V2),
+            ("wasi:sockets/ip-name-lookup@0.2.0", V3),
             ("evalmesh:guest/fabric@1.0.0", V3),
         ] {
             let text = format!(

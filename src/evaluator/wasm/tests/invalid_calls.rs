@@ -13,6 +13,11 @@ use crate::request::mounts::{Access, MountTable};
 /// A program that makes these calls and exits with the last errno. An argument is an `i32`, an
 /// `i64` with `L` at its end, or a path with `@` before it. It has the files `a` and `d/b`.
 fn program(calls: &str) -> Request {
+    program_with_status(calls, "")
+}
+
+/// The same, but it exits with the value of the expression `status`, if there is one.
+fn program_with_status(calls: &str, status: &str) -> Request {
     let [mut imports, mut data, mut body] = [const { String::new() }; 3];
     for (index, call) in calls.split(';').enumerate() {
         let mut words = call.split_whitespace();
@@ -36,7 +41,7 @@ fn program(calls: &str) -> Request {
     let request = wat(&format!(
         r#"(module {imports} (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
             (memory (export "memory") 1) (data (i32.const 1024) "{data}")
-            (func (export "_start") {body} call $exit unreachable))"#
+            (func (export "_start") {body} {status} call $exit unreachable))"#
     ));
     request.file("a", "a").unwrap().file("d/b", "b").unwrap()
 }
@@ -82,6 +87,19 @@ fn each_version_has_its_errnos() {
         assert_eq!(run(request.clone()).unwrap().status, exit(new), "{calls}");
         request.program.abi = 2;
         assert_eq!(run(request).unwrap().status, exit(old), "ABI 2: {calls}");
+    }
+}
+
+#[test]
+fn an_open_directory_stays_one_when_a_file_takes_its_name() {
+    let calls = "path_open 3 0 @tmp 2 0L 0L 0 0; path_remove_directory 3 @tmp;
+        path_rename 3 @a 3 @tmp; fd_filestat_get 4 0";
+    // The file type is at byte 16 of a `filestat`, and the size at 32.
+    let type_and_size = "(i32.add (i32.load8_u (i32.const 16)) (i32.load (i32.const 32)))";
+    for abi in [2, 3] {
+        let mut request = program_with_status(calls, type_and_size);
+        request.program.abi = abi;
+        assert_eq!(run(request).unwrap().status, Status::Exit(3), "ABI {abi}");
     }
 }
 

@@ -47,6 +47,9 @@ impl Wasi {
                 stat[..8].fill(0);
             }
             stat
+        } else if self.abi == WasmAbi::V2 && self.fd(fd)?.filetype() == filetype::DIRECTORY {
+            // Its path may lead to a file by now, of which only the inode shows.
+            filestat(filetype::DIRECTORY, self.entry(fd)?.inode(), 1, 0, FileTimes::FIXED)
         } else {
             self.entry_stat(self.entry(fd)?)
         };

@@ -9,6 +9,7 @@ use wasmtime::component::{Component, Linker, Val};
 use super::super::super::termination::contract_violation;
 use super::handles::Handle;
 use super::{HasWasi, define, define_resource, wasi};
+use crate::request::WasmAbi;
 
 /// The resources that the package defines. Only a `network` can exist, so they share one type.
 const RESOURCES: [&str; 6] = [
@@ -45,8 +46,10 @@ pub(in super::super::super) fn with_sockets<T: HasWasi>(
                 }
                 ComponentItem::ComponentFunc(_) => {
                     interface.func_new(name, |mut store, _, arguments, results| {
-                        // A call that keeps a borrowed `network` ends in a trap.
-                        for argument in arguments {
+                        // A call that keeps a borrowed `network` ends in a trap. Answers of
+                        // version 2 are shared with nodes that do so.
+                        let must_trap = wasi(&mut store)?.abi == WasmAbi::V2;
+                        for argument in arguments.iter().filter(|_| !must_trap) {
                             if let Val::Resource(borrowed) = argument {
                                 borrowed.resource_drop(&mut store)?;
                             }
