@@ -33,8 +33,8 @@ SYSTEM_LIBRARIES = re.compile(r"(lib(c|m|dl|rt|util|pthread|gcc_s)|ld-linux-[\w-
 # The names of each processor for Rust and for npm.
 PROCESSORS = {"x86_64": ("x86_64", "x64"), "aarch64": ("aarch64", "arm64"),
               "arm64": ("aarch64", "arm64")}
-# packaging/launcher.sh has the same list.
 NPM_PLATFORMS = ["darwin-arm64", "darwin-x64", "linux-arm64", "linux-x64"]
+NPM_COMMAND = {"evalmesh": "bin/evalmesh"}
 COMPLETIONS = {"bash": "bash-completion/completions/evalmesh",
                "zsh": "zsh/site-functions/_evalmesh",
                "fish": "fish/vendor_completions.d/evalmesh.fish"}
@@ -129,7 +129,7 @@ def pack_for_npm(directory: Path, manifest: dict[str, Any], file: Path) -> None:
 
 def build_platform_package(binary: Path, version: str, npm_platform: str, work: Path,
                            out: Path) -> None:
-    """It has only the binary. npm installs the one whose `os`, `cpu` and `libc` fit."""
+    """It has only the command. npm installs the one whose `os`, `cpu` and `libc` fit."""
     name, (system, processor) = f"evalmesh-{npm_platform}", npm_platform.split("-")
     place(binary, work / name / "bin")
     for text in LICENSES:
@@ -137,7 +137,7 @@ def build_platform_package(binary: Path, version: str, npm_platform: str, work: 
     client = json.loads((ROOT / "clients/node/package.json").read_text())
     manifest = {"name": name, "version": version, "license": client["license"],
                 "description": f"The binary of the package evalmesh for {system} on {processor}",
-                "os": [system], "cpu": [processor]}
+                "bin": NPM_COMMAND, "os": [system], "cpu": [processor]}
     if system == "linux":
         manifest["libc"] = ["glibc"]
     pack_for_npm(work / name, manifest, out / f"{name}-{version}.tgz")
@@ -151,18 +151,17 @@ def build_npm_packages(binary: Path, version: str, work: Path, out: Path) -> Non
     shutil.copy(ROOT / "README.md", client)
     manifest = json.loads((client / "package.json").read_text())
     del manifest["scripts"], manifest["devDependencies"]
-    manifest.update(bin={"evalmesh": "bin/evalmesh"}, files=[*manifest["files"], "bin"])
 
     # For a registry: one package for all platforms, which depends on that of each.
-    place(ROOT / "packaging/launcher.sh", client / "bin")
     binaries = {f"evalmesh-{name}": version for name in NPM_PLATFORMS}
     pack_for_npm(client, {**manifest, "optionalDependencies": binaries},
                  out / f"npm/evalmesh-{version}.tgz")
     build_platform_package(binary, version, npm_platform, work, out / "npm")
 
-    # For `npm install FILE`: the binary takes the launcher's place. This package is private, since
-    # in a registry it would take the name and version from all other platforms.
+    # For `npm install FILE`: one package with both. It is private, since in a registry it would
+    # take the name and version from all other platforms.
     place(binary, client / "bin")
+    manifest.update(bin=NPM_COMMAND, files=[*manifest["files"], "bin"])
     pack_for_npm(client, {**manifest, "private": True, "os": [sys.platform], "cpu": [processor]},
                  out / f"evalmesh-{version}-{npm_platform}.tgz")
 

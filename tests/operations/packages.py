@@ -100,6 +100,11 @@ def install_with_npm(home: Home, *arguments: str | Path) -> Installed:
                                                        home.path / "global/lib")]
 
 
+def install_command(home: Home, name: str) -> Installed:
+    home.run("npm", "install", "--global", name)
+    return "global/bin/evalmesh", None
+
+
 def install_from_lock_file(home: Home) -> Installed:
     """The lock file is made for another platform, as by a colleague."""
     home.run("npm", "install", "--os=darwin", "--cpu=arm64", "evalmesh")
@@ -143,7 +148,9 @@ def check(title: str, install: Callable[..., Installed], *arguments: str | Path)
 
 
 def check_process(home: Home, program: str) -> None:
-    """Arguments, descriptors, the exit status and signals pass through a launcher."""
+    """Variables, arguments, descriptors, the exit status and signals arrive unchanged."""
+    # A shell in between would drop this one.
+    assert home.run("env", "a.b=c", program, "run", "printenv", "a.b").stdout == "c\n"
     script = 'printf "<%s>" "$@" >&3; exit 7'
     done = home.run("sh", "-c", '"$@" 3>&1', "-", program, "run", "sh", "-c", script, "-", "a  *",
                     "", status=7)
@@ -159,12 +166,10 @@ def check_process(home: Home, program: str) -> None:
 
 
 def check_missing_binary(home: Home) -> None:
-    """The command fails, and the client runs its tools without a cache. Both say why."""
-    command = home.run("node_modules/.bin/evalmesh", "--version", status=127)
+    """The client runs its tools without a cache, and says why."""
     client = home.run("node", "client.mjs")
-    assert (command.stdout, client.stdout) == ("", "ran\nran\n42 42\n")
-    for said in (command.stderr, client.stderr):
-        assert f"the package evalmesh-{sys.platform}-" in said and "--omit=optional" in said, said
+    assert client.stdout == "ran\nran\n42 42\n"
+    assert f"npm: evalmesh-{sys.platform}-" in client.stderr, client.stderr
 
 
 def check_wheel_licenses(package: Path) -> None:
@@ -229,7 +234,8 @@ def check_registry(directory: Path, work: Path) -> None:
             for package in [*(work / "others").iterdir(), own_package, main_package]:
                 home.run("npm", "publish", package)
         check("npm install evalmesh", install_from_lock_file)
-        check("npm install --global evalmesh", install_with_npm, "--global", "evalmesh")
+        name = own_package.stem.removesuffix(f"-{version}")
+        check(f"npm install --global {name}", install_command, name)
         with fresh_home() as home:
             home.run("npm", "install", "--libc=musl", "evalmesh")
             check_missing_binary(home)

@@ -3,6 +3,7 @@
 import { execFile } from "node:child_process";
 import { existsSync } from "node:fs";
 import { Agent, type IncomingMessage, request } from "node:http";
+import { createRequire } from "node:module";
 import type { Socket } from "node:net";
 import { text } from "node:stream/consumers";
 import { fileURLToPath } from "node:url";
@@ -127,10 +128,18 @@ export async function post(path: string, body: Body): Promise<Response> {
   }
 }
 
-/** The program that a package may have beside this client, else the one on the PATH. */
+/** An optional dependency of the registry's package; see packaging/build.py. */
+const PLATFORM_PACKAGE = `evalmesh-${process.platform}-${process.arch}`;
+
+/** The program beside this client, or that of the platform's package, else the one on the PATH. */
 function defaultProgram(): string {
   const packaged = fileURLToPath(new URL("../bin/evalmesh", import.meta.url));
-  return existsSync(packaged) ? packaged : "evalmesh";
+  if (existsSync(packaged)) return packaged;
+  try {
+    return createRequire(import.meta.url).resolve(`${PLATFORM_PACKAGE}/bin/evalmesh`);
+  } catch {
+    return "evalmesh";
+  }
 }
 
 function start(program: string): Promise<Address> {
@@ -141,7 +150,9 @@ function start(program: string): Promise<Address> {
     execFile(program, args, { timeout: START_MILLIS }, (error, stdout, stderr) => {
       clearTimeout(slow);
       let reason = stderr.trim() || (error?.message ?? "it printed no address");
-      if (error?.code === "ENOENT") reason = "it is not on the PATH; install it, or set EVALMESH";
+      if (error?.code === "ENOENT") {
+        reason = `it is not on the PATH; install it (npm: ${PLATFORM_PACKAGE}), or set EVALMESH`;
+      }
       try {
         if (!error) return resolve(JSON.parse(stdout) as Address);
       } catch {
