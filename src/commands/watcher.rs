@@ -126,6 +126,8 @@ pub(super) struct Watcher<'a> {
     ruff: RuffResults,
     guests: Guests,
     leftovers: Leftovers,
+    /// The ordinary paths that build scripts, macros or their programs have changed.
+    changed_by_skippable_jobs: FastSet<PathBuf>,
     found_by_compilers: FoundByCompilers,
     /// The directories of build scripts that a compiler's job has listed.
     listed_by_compilers: FastSet<PathBuf>,
@@ -317,6 +319,7 @@ impl<'a> Watcher<'a> {
             ruff: RuffResults::default(),
             guests: Guests::default(),
             leftovers: Leftovers::default(),
+            changed_by_skippable_jobs: FastSet::default(),
             found_by_compilers: FoundByCompilers::new(),
             listed_by_compilers: FastSet::default(),
             overwritten: Overwritten::default(),

@@ -312,6 +312,9 @@ impl Watcher<'_> {
             self.note_guest(dir, Exposure::Metadata);
             self.note_look(dir, Exposure::Metadata);
         }
+        if kind == PathKind::Ordinary && self.processes.is_in_skippable_job() {
+            self.changed_by_skippable_jobs.insert(path.to_owned());
+        }
         // A later run that skips the script would not find what that has written.
         if kind.is_built()
             && let Some(script) = self.processes.other_script_behind(path)

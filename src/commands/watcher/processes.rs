@@ -273,6 +273,15 @@ impl<'a> Processes<'a> {
         std::iter::successors(Some(unit), |unit| self.units[*unit].parent)
     }
 
+    /// Whether the current process is within a build script or a compiler's job of cargo, which
+    /// skips these whatever has become of their changes to the project.
+    pub(super) fn is_in_skippable_job(&self) -> bool {
+        self.ancestors(self.unit()).map(|unit| &self.units[unit]).any(|unit| {
+            unit.script_folder.is_some()
+                || unit.package.is_some() && !unit.is_test && !unit.runs_built_program
+        })
+    }
+
     /// The build tools that a unit is or runs under, innermost first.
     pub(super) fn tools(&self, unit: UnitId) -> impl Iterator<Item = &Tool<'a>> {
         self.ancestors(unit).filter_map(|unit| self.units[unit].tool.as_ref())

@@ -70,6 +70,37 @@ class Kept(Case):
                 self.passes("make -s test")
                 self.prepare(f"test -e {out}")
 
+    @needs("make")
+    def test_an_output_is_not_restored_without_the_record_of_its_build(self):
+        record = self.enterContext(tempfile.TemporaryDirectory()) + "/record"
+        recipe = f"cmp -s source {record} || {{ cp source output; cp source {record}; }}"
+        self.checkout({"Makefile": f"test:\n\t{recipe}\n\tcat output\n", ".gitignore": "output"})
+        for text in "121212":
+            self.write({"source": text})
+            self.assertEqual(self.passes("make -s test").stdout, text)
+
+    def check_product_of_a_script(self, body, has_b):
+        """`body` makes something of `board`. The shell line `has_b` tells whether that was b."""
+        script = f"""fn main() {{ println!("cargo:rerun-if-env-changed=BOARD");
+let board = std::env::var("BOARD").unwrap(); {body} }}"""
+        files = crate({"build.rs": script, "src/lib.rs": "#[test] fn probe() {}\n"})
+        self.checkout(files | {".gitignore": "/target\n/gen*\n"})
+        for board in "ababa":
+            self.passes("cargo test -q", BOARD=board)
+        self.prepare(f"cargo test -q && {has_b}", BOARD="b")
+
+    @needs("cargo")
+    def test_a_link_of_a_script_is_not_restored_without_its_build(self):
+        body = """let _ = std::fs::remove_file("gen");
+std::os::unix::fs::symlink(board, "gen").unwrap();"""
+        self.check_product_of_a_script(body, 'test "$(readlink gen)" = b')
+
+    @needs("cargo")
+    def test_a_directory_of_a_script_is_not_restored_without_its_build(self):
+        body = """for old in ["gen-a", "gen-b"] { let _ = std::fs::remove_dir(old); }
+std::fs::create_dir(format!("gen-{board}")).unwrap();"""
+        self.check_product_of_a_script(body, "test -d gen-b")
+
     @needs("make", "cargo")
     def test_a_stamp_of_the_shell_is_not_restored_without_its_build(self):
         makefile = "test:\n\ttest -f built || { cargo build -q && touch built; }\n"

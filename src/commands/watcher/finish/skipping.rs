@@ -72,7 +72,7 @@ impl Watcher<'_> {
 
     /// Tells the paths that a replay does not restore, but for which a restored file stands. After
     /// `cargo build && touch stamp`, a new stamp would keep make from building the program. And
-    /// cargo does not notice that the file of a build script has been replaced.
+    /// cargo does not notice that the work of a build script or a macro has been replaced.
     pub(super) fn vouched_for(&self, written: &[PathBuf]) -> impl Fn(&Path) -> bool {
         let is_script = |unit: &UnitId| self.processes.units[*unit].script_folder.is_some();
         let is_restored =
@@ -88,8 +88,11 @@ impl Watcher<'_> {
                 && path.is_file();
             self.timed.contains(path) || writers().any(is_script) || is_tested_by_script
         };
+        let restored = || written.iter().chain(self.new_links_and_dirs()).filter(is_restored);
+        let restores_any = restored().next().is_some();
         // A stamp that was touched again has no writer, nor has a directory.
         let has_stamp = written.iter().filter(is_restored).any(is_stamp)
+            || restored().any(|it| self.changed_by_skippable_jobs.contains(it))
             || self.timed.iter().filter(is_restored).any(|it| self.is_own_work(it));
         move |path| {
             // Each line of a recipe is a job of its own, so any job may belong to the stamp.
@@ -100,11 +103,30 @@ impl Watcher<'_> {
             });
             // A directory has no writer. One with files is known by those.
             let is_empty = || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
-            has_stamp
+            let is_behind_stamp = has_stamp
                 && (self.built_caches.is_locked(path)
                     || self.is_in_scratch_place(path)
-                        && (is_of_job && path.is_file() || is_empty()))
+                        && (is_of_job && path.is_file() || is_empty()));
+            is_behind_stamp || restores_any && self.is_updated_state(path)
         }
+    }
+
+    fn new_links_and_dirs(&self) -> impl Iterator<Item = &PathBuf> {
+        self.changed.iter().filter_map(|(path, found)| {
+            let entry = path.symlink_metadata().ok()?;
+            (entry.is_symlink() || entry.is_dir() && found.letter != b'd').then_some(path)
+        })
+    }
+
+    /// Whether it may be a tool's record of its last build, such as `tsBuildInfoFile`. The next
+    /// build would skip its work by the old record, although the outputs have been replaced.
+    fn is_updated_state(&self, path: &Path) -> bool {
+        self.changed.get(path).is_some_and(|found| {
+            found.letter == b'f'
+                && found.exposure == Exposure::Content
+                && self.is_in_scratch_place(path)
+                && found.before != input::of_state(path)
+        })
     }
 
     /// Whether a path is where a recipe may keep files of its own: in a temporary directory, or in
