@@ -7,7 +7,7 @@
 //! Invariant: an origin is valid only while its file has the same inode, size, mode and
 //! modification time. Losing origins costs sharing, but causes no wrong answer.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -57,7 +57,7 @@ pub(crate) enum Origin {
     Built(u32),
 }
 
-/// What a build script has left at a path, where an origin cannot tell.
+/// What a build script or macro has left at a path, where an origin cannot tell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Remnant {
     Directory,
@@ -65,6 +65,8 @@ pub(crate) enum Remnant {
     Link(OsString),
     /// A file with this fingerprint, which the script of another build may overwrite.
     File(Digest),
+    /// A file of unknown content that another job has overwritten since.
+    Overwritten,
 }
 
 impl Remnant {
@@ -237,7 +239,8 @@ impl Origins {
         let stamped = |(path, origin): &(PathBuf, Origin)| {
             Some((path.as_os_str().to_owned(), (seal(path)?, *origin)))
         };
-        let new_files = new.files.iter().filter_map(stamped).collect();
+        let new_files: HashMap<_, _> = new.files.iter().filter_map(stamped).collect();
+        old.note_overwritten(new_files.keys());
         let old_files = std::mem::take(&mut old.files);
         let mut builder = RecipesBuilder::default();
         let copied =
@@ -272,6 +275,19 @@ impl Origins {
         let live: BTreeSet<_> = self.files.values().filter_map(recipe).collect();
         let is_of_live = |(_, file): &(_, _)| recipe(file).is_some_and(|it| live.contains(&it));
         self.files.extend(outdated.into_iter().filter(is_of_live));
+    }
+
+    /// The tool's own files have a recipe without sources. It looks after these itself.
+    fn note_overwritten<'a>(&mut self, paths: impl Iterator<Item = &'a OsString>) {
+        let known: HashSet<_> = self.remnants.iter().map(|it| (it.0.clone(), it.2)).collect();
+        for path in paths {
+            if let Some((_, Origin::Built(recipe))) = self.files.remove(path)
+                && self.recipes.sources_of(recipe).next().is_some()
+                && !known.contains(&(path.clone(), recipe))
+            {
+                self.remnants.push((path.clone(), Remnant::Overwritten, recipe));
+            }
+        }
     }
 
     /// Keeps those whose recipes have been `copied`.

@@ -161,6 +161,21 @@ assert_eq!(std::fs::read_to_string("target/profile").unwrap(), "release") }"""
         self.assert_fails_as_bare(f"{TEST} --lib")
 
     @needs("cargo")
+    def test_another_build_overwrites_the_file_of_a_kept_macro(self):
+        macro = """#[proc_macro] pub fn note(text: TokenStream) -> TokenStream {
+fs::write("target/profile", text.to_string()).unwrap(); TokenStream::new() }"""
+        test = """#[test] fn probe() {
+assert_eq!(std::fs::read_to_string("target/profile").unwrap(), "release") }"""
+        library = """#[cfg(debug_assertions)] mac::note!{debug}
+#[cfg(not(debug_assertions))] mac::note!{release}"""
+        files = {"src/lib.rs": library, "tests/probe.rs": test}
+        self.checkout(crate_with_macros([macro, "0"], files))
+        for command in ["cargo build -q", "cargo check -q --release", f"{TEST} --test probe"]:
+            self.passes(command)
+        self.prepare("touch src/lib.rs")
+        self.assert_fails_as_bare(f"{TEST} --test probe")
+
+    @needs("cargo")
     def test_another_build_may_write_the_same_file_again(self):
         test = '#[test] fn probe() { std::fs::read("target/asset").unwrap(); }'
         script = 'std::fs::write("target/asset", "same").unwrap();'

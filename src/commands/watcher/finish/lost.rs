@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use crate::commands::reasons::doubt::Doubt;
 use crate::commands::watcher::Watcher;
 use crate::commands::workspace::origins::{Lost, Origin, Remnant};
+use crate::commands::workspace::rules::PathKind;
 
 impl Watcher<'_> {
     /// Returns the doubt, if the command may have missed something. The compilers that were given a
@@ -46,9 +47,13 @@ impl Watcher<'_> {
                 || self.guests.has_found(path)
                 || path.parent().is_some_and(is_listed)
         };
+        let is_of_project =
+            || self.is_own_file(path) && self.rules.kind(path) == PathKind::Ordinary;
         !self.is_own_change(path)
             && match remnant {
                 None | Some(Remnant::File(_)) => was_seen(),
+                // The project's files are inputs as they are, whoever has written them.
+                Some(Remnant::Overwritten) => was_seen() && !is_of_project(),
                 // The way to another path may lead through it.
                 Some(Remnant::Directory | Remnant::Link(_)) => true,
             }
