@@ -1,6 +1,6 @@
 /** What walks have found out about functions. It is kept, since the inspector is slow. */
 
-import { Inspector, type Scope } from "./inspector.js";
+import { Inspector, type Scope, valuesIn } from "./inspector.js";
 import { type Use, parametersOf, textOf, usesOf } from "./source.js";
 
 /** What never changes about a function. */
@@ -60,7 +60,7 @@ export function namesIn(value: object, levels = MAX_WRAPPERS): string[] {
   const inspector = mayWrap && !names.slice(1).some(Boolean) ? Inspector.shared() : undefined;
   if (inspector) {
     const { scopes, parts } = inspector.internals(value);
-    const captured = belowTopLevel(scopes).flatMap((it) => Object.values(it.object));
+    const captured = belowTopLevel(scopes).flatMap(valuesIn);
     const inner = [parts[0], ...captured].find((it) => typeof it === "function");
     const bound = Array.isArray(parts[2]) ? parts[2].length : 0;
     if (inner) names = namesIn(inner, levels - 1).slice(bound);

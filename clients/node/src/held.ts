@@ -4,7 +4,7 @@ import { types } from "node:util";
 
 import type { Texts } from "./constants.js";
 import { belowTopLevel, factsOf, usesIn } from "./facts.js";
-import type { Inspector } from "./inspector.js";
+import { type Inspector, valueIn } from "./inspector.js";
 import { changes, classOf, drains, entriesOf, isCollection, isIn, isPlain } from "./objects.js";
 import { functionsIn, memberOf, nameOf } from "./objects.js";
 
@@ -165,6 +165,7 @@ export class Held {
   capturedBy(value: object): unknown[] {
     const scopes = belowTopLevel(this.#inspector.internals(value).scopes);
     const uses = usesIn(this.#inspector, factsOf(this.#inspector, value));
-    return uses.map(({ path: [name] }) => scopes.find((it) => name in it.object)?.object[name]);
+    const scopeWith = (name: string) => scopes.find((it) => name in it.object);
+    return uses.map(({ path: [name] }) => valueIn(scopeWith(name), name));
   }
 }

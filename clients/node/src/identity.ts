@@ -25,6 +25,8 @@ export interface Present {
   text: string;
   /** The path of the checkout, if the code has it. The text has not. */
   root?: string;
+  /** Why the text lacks all that the function uses, so that no answer may be reused. */
+  failure?: string;
 }
 
 export class Identity {
@@ -66,7 +68,7 @@ export class Identity {
     const place = identity === undefined ? ` in ${this.#home.name(isTaped)}` : "";
     if (hasVersion) return { text: this.#base + place };
 
-    const { digest, unfollowed, hasRoot, size } = this.#code(isTaped);
+    const { digest, unfollowed, hasRoot, size, failure } = this.#code(isTaped);
     if (size > LARGE && !isQuiet) {
       warnOnce(
         `the tool \`${name}\` uses more than ${LARGE} functions, perhaps of bundled libraries, ` +
@@ -81,7 +83,7 @@ export class Identity {
       );
     }
     const text = `${this.#base}${place} =${digest}`;
-    return { text, root: hasRoot ? this.#home.root : undefined };
+    return { text, root: hasRoot ? this.#home.root : undefined, failure };
   }
 
   /** Its repository, if its clones share answers only because they are clones. */
@@ -95,19 +97,20 @@ export class Identity {
     return this.#code(false).named.filter((it) => it !== this.#given.name);
   }
 
-  #code(isTaped: boolean): Code {
+  #code(isTaped: boolean): Code & Pick<Present, "failure"> {
     const inspector = Inspector.shared();
-    if (!inspector) return this.#ownText("this runtime has no inspector");
+    if (!inspector) {
+      return this.#ownText("outer variables, perhaps (this runtime has no inspector)");
+    }
     const way = { name: this.#given.name, skipsCaptured: this.#given.hasKey };
     try {
       return new Walk(inspector, this.#home, this.#assigned, isTaped).from(this.#function, way);
     } catch (error) {
-      return this.#ownText(messageOf(error));
+      return { ...this.#ownText(), failure: messageOf(error) };
     }
   }
 
-  #ownText(reason: string): Code {
-    const unfollowed = [`outer variables, perhaps (${reason})`];
+  #ownText(...unfollowed: string[]): Code {
     return { digest: sourceHash(this.#function), unfollowed, hasRoot: false, size: 1, named: [] };
   }
 }

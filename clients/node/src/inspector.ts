@@ -15,6 +15,22 @@ export interface Scope {
   object: Record<string, unknown>;
 }
 
+/** The value of a `const`, `let` or `class` whose declaration has not run yet. */
+export const UNINITIALIZED = Symbol("uninitialized");
+
+/** Reading `object` directly throws for a variable that is {@link UNINITIALIZED}. */
+export function valueIn(scope: Scope | undefined, name: string): unknown {
+  try {
+    return scope?.object[name];
+  } catch {
+    return UNINITIALIZED;
+  }
+}
+
+export function valuesIn(scope: Scope): unknown[] {
+  return Object.keys(scope.object).map((name) => valueIn(scope, name));
+}
+
 export interface Internals {
   /** The id of the script. Native and bound functions have none. */
   script?: string;
@@ -68,7 +84,7 @@ export class Inspector {
       delete main.evalmeshBox;
     }
     const { scopes } = this.internals(() => main);
-    if (!scopes.some((it) => Object.values(it.object).includes(main))) {
+    if (!scopes.some((it) => valuesIn(it).includes(main))) {
       throw new Error("the inspector shows no scopes");
     }
   }

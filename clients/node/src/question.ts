@@ -50,12 +50,9 @@ export class Question {
     this.#tape = tape;
     this.#identity = tool.identity.present(tape !== undefined, false);
     this.policy = policyOf(tool.options);
-    if (this.#encoded.hidden && tool.isMemoised && tool.key === undefined) {
-      warnOnce(
-        `the tool \`${tool.name}\` is not cached, because its arguments have ` +
-          `${this.#encoded.hidden}; pass plain values, or add \`key: null\` if that does not ` +
-          "affect its answers",
-      );
+    const obstacle = this.#whyNotCached();
+    if (obstacle) {
+      warnOnce(`the tool \`${tool.name}\` is not cached, because ${obstacle}`);
       // It stays a refresh, which ends the answer that a replay finds.
       if (this.policy === "write-only") this.isUnrecordedRefresh = true;
       else if (this.policy !== "replay" && this.policy !== "once") this.policy = "disabled";
@@ -149,6 +146,18 @@ export class Question {
     if (json !== expected.json || !isDeepStrictEqual(attachments, expected.attachments)) {
       throw new Error("its arguments were changed during the call; copy them before changing them");
     }
+  }
+
+  #whyNotCached(): string | undefined {
+    const [{ failure }, { hidden }] = [this.#identity, this.#encoded];
+    if (failure !== undefined) {
+      return `what its code uses cannot be examined (${failure}); add a \`version\``;
+    }
+    if (!hidden || !this.#tool.isMemoised || this.#tool.key !== undefined) return undefined;
+    return (
+      `its arguments have ${hidden}; pass plain values, or add \`key: null\` if that does not ` +
+      "affect its answers"
+    );
   }
 
   /** Takes the arguments as they are now. Only the function has run since they were checked. */

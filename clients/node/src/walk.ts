@@ -16,7 +16,7 @@ import { SECRET, Texts } from "./constants.js";
 import { type Facts, belowTopLevel, factsOf, isCaptured, scopeOf, usesIn } from "./facts.js";
 import { Globals } from "./globals.js";
 import { Held } from "./held.js";
-import type { Inspector, Internals, Scope } from "./inspector.js";
+import { type Inspector, type Internals, type Scope, UNINITIALIZED, valueIn } from "./inspector.js";
 import { addedTo, changes, classOf, drains, exportedName, isCollection } from "./objects.js";
 import { isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
 import { addedToProcess, functionsIn, idOf, isMethodIn, mixinsOf, ownerOf } from "./objects.js";
@@ -340,13 +340,13 @@ export class Walk {
     const names = new Set(this.#uses(facts).map((it) => it.path[0]));
     const found = [...names].flatMap((name): [string, unknown][] => {
       const scope = scopes.find((it) => name in it.object);
-      const value = scope?.object[name];
+      const value = valueIn(scope, name);
       if (typeof value === "function" && this.#isOwn(value)) return [[name, value]];
       return value !== undefined && given.some((it) => it === scope) ? [[name, value]] : [];
     });
     // The inspector takes long for a large library. But one may replace what it wraps.
     const hasOwn = found.some(([, it]) => typeof it === "function" && this.#isOwn(it));
-    if (!hasOwn) facts.given = found;
+    if (!hasOwn && found.every(([, it]) => it !== UNINITIALIZED)) facts.given = found;
     return found;
   }
 
@@ -431,7 +431,7 @@ export class Walk {
   #isWrapper(uses: Use[], scopes: Scope[]): boolean {
     return uses.some(({ path: [name] }) => {
       const scope = scopes.find((it) => name in it.object);
-      const value = scope && isCaptured(scope, scopes) ? scope.object[name] : undefined;
+      const value = scope && isCaptured(scope, scopes) ? valueIn(scope, name) : undefined;
       return typeof value === "function" && this.#hasOwn(value);
     });
   }
@@ -462,7 +462,10 @@ export class Walk {
     if (!scope) return this.#globals.describe(path, facts);
     const skipsCaptured = user.skipsCaptured && isCaptured(scope, scopes);
     const way = { name, skipsCaptured, scope: scopeOf(name, scopes) };
-    return this.#follow(scope.object[name], path.slice(1), facts, way);
+    const value = valueIn(scope, name);
+    // If it gets its value during the call, the key changes, and the answer is not recorded.
+    if (value === UNINITIALIZED) return "uninitialized";
+    return this.#follow(value, path.slice(1), facts, way);
   }
 
   /** Goes through modules and plain objects, so that only the property that is used counts. */

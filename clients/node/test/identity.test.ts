@@ -463,3 +463,28 @@ test("an answer that version 0.1 has recorded without stack traces is found", as
   process.env.EVALMESH_OLD_ANSWERS = "1";
   equal(await present(), first);
 });
+
+test("a constant counts although a helper is not initialized yet", async () => {
+  const program = (n: number) => `const N = ${n};
+    const early = tool("early", () => (N < 0 ? later() : N), { pure: true, key: null });
+    const result = await early();
+    const later = () => 0, f = () => result;`;
+  deepEqual([await (await load(program(1)))(), await (await load(program(2)))()], [1, 2]);
+});
+
+test("a constant that is initialized during a call does not stay in its answer", async () => {
+  const program = (n: number) => `const early = tool("during", () => N, { pure: true, key: null });
+    const pending = early();
+    const N = ${n}, result = await pending, f = () => result;`;
+  deepEqual([await (await load(program(1)))(), await (await load(program(2)))()], [1, 2]);
+});
+
+test("a tool with a spread is called beside a variable that is not initialized yet", async () => {
+  const options = { pure: true, version: 1, key: null };
+  const letters = tool("letters", (_, { text }: { text: string }) => [...text], options);
+  const found = await letters({ text: "ab" });
+  deepEqual(
+    [0, 1].map((index) => found[index]),
+    ["a", "b"],
+  );
+});

@@ -419,3 +419,62 @@ def test_a_miss_under_the_former_key_lets_the_caller_be_cached(monkeypatch):
     inner = tool(observed=True, name="new_inner")(lambda: random.getrandbits(60))
     outer = tool(pure=True, name="new_outer")(lambda: inner())
     assert outer() == outer.options(policy="replay")()
+
+
+class Lazy:
+    """Like Django's `SimpleLazyObject`, and Flask's `request` outside of one."""
+
+    @property
+    def __class__(self):
+        pytest.fail("the lookup has made the object")
+
+    def __getattr__(self, name):
+        pytest.fail(f"the lookup has asked for {name}")
+
+    def __call__(self):
+        pass
+
+
+class FromEnvironment(type):
+    def __getattr__(cls, name):
+        return os.environ[name]
+
+
+class Variables(metaclass=FromEnvironment):
+    pass
+
+
+LAZY = Lazy()
+
+
+def test_a_lazy_proxy_is_left_out_without_being_made():
+    captured = Lazy()
+
+    @tool(pure=True)
+    def draw(is_wanted: bool) -> int:
+        return LAZY.number + captured() if is_wanted else random.SystemRandom().getrandbits(60)
+
+    with pytest.warns(UserWarning, match="LAZY, captured"):
+        assert draw(False) == draw(False)
+
+
+def test_a_tool_runs_uncached_if_a_class_raises_when_it_is_examined(monkeypatch):
+    @tool(pure=True, key=None)
+    def setting() -> str:
+        return Variables.MADE_UP
+
+    with pytest.warns(UserWarning, match="not cached.*KeyError"):
+        for value in ["first", "second"]:
+            monkeypatch.setenv("MADE_UP", value)
+            assert setting() == value
+
+
+def test_a_module_that_exits_is_imported_on_a_branch_that_is_not_taken():
+    Path("backend.py").write_text("raise SystemExit('this needs a GPU')")
+    source = """
+@evalmesh.tool(pure=True, key=None)
+def double(n):
+    if n < 0: import backend
+    return 2 * n
+print(double(21))"""
+    assert python(source) == "42\n"

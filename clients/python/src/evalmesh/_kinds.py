@@ -147,6 +147,19 @@ def wrapped_by(value: Any) -> Any:
         return getattr(value, "__wrapped__", None)
 
 
+def is_proxy(value: Any) -> bool:
+    """Whether it passes for another object, as Flask's `request` and Django's `settings` do.
+
+    Even `isinstance` may make that object, or fail. Mocks and wrapt's wrappers already have theirs.
+    """
+    classes = type(value).__mro__[:-1]
+    if not any("__class__" in vars(it) for it in classes):
+        return False
+    names = {it.__name__ for it in classes}
+    is_wrapper = bool(names & {"ObjectProxy", "BaseObjectProxy"}) and "LazyObjectProxy" not in names
+    return not is_wrapper and not is_mock(value)
+
+
 def is_mock(value: Any) -> bool:
     if type(value) is types.FunctionType:
         # `autospec` makes a function around the mock.
@@ -162,7 +175,8 @@ def is_added_to_builtins(name: str, value: Any) -> bool:
 
 def is_draw(value: Any) -> bool:
     """Whether it is a method of a generator of random numbers, as `random.sample` is."""
-    owner = getattr(value, "__self__", None) if inspect.isroutine(value) else None
+    is_routine = not is_proxy(value) and inspect.isroutine(value)
+    owner = getattr(value, "__self__", None) if is_routine else None
     return type(owner).__name__ in ("Random", "RandomState")
 
 
@@ -219,6 +233,8 @@ def is_code(value: Any) -> bool:
     """Whether it is a function, class, module or annotation, or a tuple of these."""
     if (kind := type(value)) is tuple:
         return bool(value) and all(map(is_code, value))
+    if is_proxy(value):
+        return False
     if inspect.isroutine(value) or inspect.isclass(value) or inspect.ismodule(value):
         return True
     return is_hint(kind) or kind.__name__ == "ufunc"
