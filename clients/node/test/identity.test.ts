@@ -477,6 +477,7 @@ test("a constant that is initialized during a call does not stay in its answer",
     const pending = early();
     const N = ${n}, result = await pending, f = () => result;`;
   deepEqual([await (await load(program(1)))(), await (await load(program(2)))()], [1, 2]);
+  match((await warnings()).join(), /`during` is not cached: a variable/);
 });
 
 test("a tool with a spread is called beside a variable that is not initialized yet", async () => {

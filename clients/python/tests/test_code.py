@@ -421,6 +421,9 @@ def test_a_miss_under_the_former_key_lets_the_caller_be_cached(monkeypatch):
     assert outer() == outer.options(policy="replay")()
 
 
+LAZY = None
+
+
 class Lazy:
     """Like Django's `SimpleLazyObject`, and Flask's `request` outside of one."""
 
@@ -444,10 +447,9 @@ class Variables(metaclass=FromEnvironment):
     pass
 
 
-LAZY = Lazy()
-
-
-def test_a_lazy_proxy_is_left_out_without_being_made():
+def test_a_lazy_proxy_is_left_out_without_being_made(monkeypatch):
+    # pytest would examine it too, if it were there during the collection.
+    monkeypatch.setattr(sys.modules[__name__], "LAZY", Lazy())
     captured = Lazy()
 
     @tool(pure=True)
