@@ -465,10 +465,11 @@ def test_a_tool_runs_uncached_if_a_class_raises_when_it_is_examined(monkeypatch)
     def setting() -> str:
         return Variables.MADE_UP
 
+    monkeypatch.setenv("MADE_UP", "first")
     with pytest.warns(UserWarning, match="not cached.*KeyError"):
-        for value in ["first", "second"]:
-            monkeypatch.setenv("MADE_UP", value)
-            assert setting() == value
+        assert setting() == "first"
+    monkeypatch.setenv("MADE_UP", "second")
+    assert setting() == "second"
 
 
 def test_a_module_that_exits_is_imported_on_a_branch_that_is_not_taken():
