@@ -32,6 +32,7 @@ impl WasmAbi {
             Some((COMPONENT_HEADER, body)) => {
                 sections(body, COMPONENT_IMPORTS).any(interfaces_need_v3)
                     || sections(body, NESTED_COMPONENT).any(may_have_code)
+                    || sections(body, CORE_MODULE).any(may_throw)
             }
             _ => false,
         };
@@ -67,6 +68,12 @@ fn may_have_code(component: &[u8]) -> bool {
     let body = component.strip_prefix(COMPONENT_HEADER).unwrap_or_default();
     let has_section = |id| sections(body, id).next().is_some();
     [CORE_MODULE, NESTED_COMPONENT, CANONICAL_FUNCTIONS].into_iter().any(has_section)
+}
+
+/// The wasmtime of 0.1.0 lets a component catch what its `realloc` throws in a call of the host.
+/// Later ones trap.
+fn may_throw(module: &[u8]) -> bool {
+    sections(module.strip_prefix(MODULE_HEADER).unwrap_or_default(), MODULE_TAGS).next().is_some()
 }
 
 /// The contents of the outermost sections with this id.
@@ -111,6 +118,7 @@ const MODULE_HEADER: &[u8; 8] = b"\0asm\x01\0\0\0";
 const COMPONENT_HEADER: &[u8; 8] = b"\0asm\x0d\0\x01\0";
 // The ids of sections.
 const MODULE_IMPORTS: u8 = 2;
+const MODULE_TAGS: u8 = 13;
 const CORE_MODULE: u8 = 1;
 const NESTED_COMPONENT: u8 = 4;
 const CANONICAL_FUNCTIONS: u8 = 8;
@@ -164,6 +172,13 @@ mod tests {
         ] {
             let code = wat::parse_str(format!("(component (component {inner}))")).unwrap();
             assert_eq!(WasmAbi::for_program(&code), abi, "{inner}");
+        }
+    }
+
+    #[test]
+    fn exceptions_need_the_later_version_only_in_a_component() {
+        for (text, abi) in [("(module (tag))", V2), ("(component (core module (tag)))", V3)] {
+            assert_eq!(WasmAbi::for_program(&wat::parse_str(text).unwrap()), abi, "{text}");
         }
     }
 
