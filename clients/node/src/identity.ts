@@ -1,6 +1,6 @@
 /** What tells one function from another in keys. */
 
-import { createHash } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 
 import { messageOf, warnOnce } from "./errors.js";
 import { Inspector } from "./inspector.js";
@@ -18,6 +18,7 @@ export interface Given {
   hasVersion: boolean;
   hasKey: boolean;
   isMemoised: boolean;
+  isStream: boolean;
 }
 
 /** The identity at one moment. */
@@ -97,22 +98,32 @@ export class Identity {
     return this.#code(false).named.filter((it) => it !== this.#given.name);
   }
 
-  #code(isTaped: boolean): Code & Pick<Present, "failure"> {
+  #code(isTaped: boolean): Examined {
     const inspector = Inspector.shared();
-    if (!inspector) {
-      return this.#ownText("outer variables, perhaps (this runtime has no inspector)");
-    }
+    if (!inspector) return this.#ownText("this runtime has no inspector");
     const way = { name: this.#given.name, skipsCaptured: this.#given.hasKey };
     try {
-      return new Walk(inspector, this.#home, this.#assigned, isTaped).from(this.#function, way);
+      const walk = new Walk(inspector, this.#home, this.#assigned, isTaped);
+      const code = walk.from(this.#function, way);
+      // Others get the items of a stream before it is known that its key has not changed.
+      if (!this.#given.isStream || walk.uninitialized === undefined) return code;
+      return failed(`${walk.uninitialized} is not initialized yet`);
     } catch (error) {
-      return { ...this.#ownText(), failure: messageOf(error) };
+      return failed(messageOf(error));
     }
   }
 
-  #ownText(...unfollowed: string[]): Code {
+  #ownText(reason: string): Code {
+    const unfollowed = [`outer variables, perhaps (${reason})`];
     return { digest: sourceHash(this.#function), unfollowed, hasRoot: false, size: 1, named: [] };
   }
+}
+
+type Examined = Code & Pick<Present, "failure">;
+
+/** No other call gets this digest, whatever its policy is. */
+function failed(failure: string): Examined {
+  return { digest: randomUUID(), unfollowed: [], hasRoot: false, size: 1, named: [], failure };
 }
 
 function sourceHash(toolFunction: object): string {

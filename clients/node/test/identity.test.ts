@@ -489,3 +489,19 @@ test("a tool with a spread is called beside a variable that is not initialized y
     ["a", "b"],
   );
 });
+
+test("a tool whose code cannot be examined gets no other answer, whatever its policy", async () => {
+  const program = (n: number) => `const { proxy, revoke } = Proxy.revocable({}, {}); revoke();
+    const N = ${n}, options = { pure: true, policy: "once", tape: "once.jsonl" };
+    const result = await tool("opaque", () => (N < 0 ? proxy.n : N), options)(), f = () => result;`;
+  for (const n of [1, 2]) equal(await (await load(program(n)))(), n);
+  match((await warnings()).join(), /`opaque` is not cached, because what its code uses/);
+});
+
+test("a stream is not shared while a constant of it is not initialized", async () => {
+  const program = `const s = tool("s", function* () { yield 1; if (!s) yield N; }, { pure: true });
+    const items = await Array.fromAsync(s());
+    const N = 2, f = () => 0;`;
+  await load(program);
+  match((await warnings()).join(), /`s` is not cached, .*N is not initialized yet/);
+});

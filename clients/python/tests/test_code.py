@@ -481,3 +481,42 @@ def double(n):
     return 2 * n
 print(double(21))"""
     assert python(source) == "42\n"
+
+
+def test_a_tape_has_no_answer_of_a_tool_that_cannot_be_examined():
+    source = """
+import os
+class Meta(type):
+    def __getattr__(cls, name): return os.environ[name]
+config = Meta("Config", (), {})()
+@evalmesh.tool(pure=True, tape="tape.jsonl", key=None)
+def scaled(n): return n * FACTOR if n else config.n
+print(scaled(10))"""
+    assert [python(source.replace("FACTOR", it)) for it in "12"] == ["10\n", "20\n"]
+
+
+def test_a_signal_ends_the_import_of_a_lookup():
+    Path("backend.py").write_text("import signal; signal.raise_signal(signal.SIGTERM)")
+    source = """
+import signal, sys
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+@evalmesh.tool(pure=True, key=None)
+def double(n):
+    if n < 0: import backend
+try: double(21)
+except SystemExit as end: print(end.code)"""
+    assert python(source) == "143\n"
+
+
+def test_a_proxy_of_a_text_is_an_argument_like_that_text():
+    class Text:
+        __class__ = str
+
+        def __init__(self, text):
+            self.text = text
+
+        def __str__(self):
+            return self.text
+
+    shout = tool(pure=True, version=1, key=None, name="shout")(lambda text: str(text).upper())
+    assert [shout(Text(it)) for it in "ab"] == ["A", "B"]

@@ -296,6 +296,10 @@ class Definition:
             outdated += code.outdated
             unknown += code.unknown
             has_draws |= code.has_draws
+            if code.failure:
+                self._disable(body, f"it uses a value that raises {code.failure} when examined")
+                # A replay still looks for an answer.
+                body["keys"] = [*body["keys"], os.urandom(16).hex()]
         if has_draws and self.fields["class"] != "observed":
             unfollowed.append("the seed of its random numbers")
         self._warn_of_unfollowed(unfollowed)

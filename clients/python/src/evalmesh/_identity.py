@@ -58,6 +58,8 @@ class Code(NamedTuple):
     has_draws: bool = False
     shape: str = ""
     """With a `version`, the digest of the result's annotation, even if `digest` is empty."""
+    failure: str = ""
+    """See `Walk.failure`. No call of such code may be recorded or replayed."""
 
     def text(self, is_taped: bool) -> str:
         return self.digest if is_taped else self.digest + self.local
@@ -268,6 +270,7 @@ class Identity:
             walk.has_decimals and has_code,
             walk.has_draws and "seed" not in walk.mentioned,
             "" if has_code else digest,
+            walk.failure,
         )
 
     def result_hint(self) -> Any:

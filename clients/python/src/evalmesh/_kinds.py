@@ -10,6 +10,7 @@ import os
 import re
 import sys
 import time
+import traceback
 import types
 import typing
 from collections.abc import Mapping
@@ -150,14 +151,25 @@ def wrapped_by(value: Any) -> Any:
 def is_proxy(value: Any) -> bool:
     """Whether it passes for another object, as Flask's `request` and Django's `settings` do.
 
-    Even `isinstance` may make that object, or fail. Mocks and wrapt's wrappers already have theirs.
+    Even `isinstance` may make that object, or fail. That does no harm for a mock, for a wrapper of
+    wrapt, and for a task of Celery.
     """
     classes = type(value).__mro__[:-1]
     if not any("__class__" in vars(it) for it in classes):
         return False
     names = {it.__name__ for it in classes}
     is_wrapper = bool(names & {"ObjectProxy", "BaseObjectProxy"}) and "LazyObjectProxy" not in names
-    return not is_wrapper and not is_mock(value)
+    return not is_wrapper and "PromiseProxy" not in names and not is_mock(value)
+
+
+def is_from_signal(error: BaseException) -> bool:
+    """Whether a signal's handler has raised it, which is given the frame that it interrupts."""
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        given = [*frame.f_locals.values()]
+        given += [it for values in given if type(values) is tuple for it in values]
+        if frame.f_back is not None and any(it is frame.f_back for it in given):
+            return True
+    return False
 
 
 def is_mock(value: Any) -> bool:

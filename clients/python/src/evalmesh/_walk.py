@@ -72,6 +72,8 @@ class Walk:
         """The values of the globals that the code assigns. Their code is local too."""
         self.unknown: dict[str, None] = {}
         """The names of the local values that no digest stands for, such as mocks."""
+        self.failure = ""
+        """The error that has kept some of the code out of the digest."""
         self.has_decimals = self.has_draws = False
         """Whether the code uses the context of `decimal`, and the state of `random`."""
         self.followed: list[Any] = []
@@ -146,11 +148,10 @@ class Walk:
         try:
             return describe()
         except Exception as error:
-            # A tool may never touch that value. Only for its code does `unknown` stop the caching.
-            if self._tool is None:
+            # A tool may never touch that value, but it needs its arguments.
+            if self._tool is None or _kinds.is_from_signal(error):
                 raise
-            name = f"a value that raises {type(error).__name__} when it is examined"
-            self.unknown[name] = self.unfollowed[name] = None
+            self.failure = type(error).__name__
             return "?"
 
     def value(self, value: Any, way: Way) -> str:
@@ -598,7 +599,9 @@ class Walk:
             if not self._is_of_project(module.partition(".")[0]):
                 return ""
             imported = importlib.__import__(module, fromlist=taken or ("__name__",))
-        except (Exception, SystemExit):  # noqa: BLE001 (the function may never get there)
+        except (Exception, SystemExit) as error:  # the function may never get there
+            if _kinds.is_from_signal(error):
+                raise
             return self.leave_out(way.to(module))
         if taken:
             return str([self.variable(vars(imported), (name,), way) for name in taken])
