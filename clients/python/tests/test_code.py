@@ -421,102 +421,39 @@ def test_a_miss_under_the_former_key_lets_the_caller_be_cached(monkeypatch):
     assert outer() == outer.options(policy="replay")()
 
 
-LAZY = None
-
-
-class Lazy:
-    """Like Django's `SimpleLazyObject`, and Flask's `request` outside of one."""
-
-    @property
-    def __class__(self):
-        pytest.fail("the lookup has made the object")
-
-    def __getattr__(self, name):
-        pytest.fail(f"the lookup has asked for {name}")
-
-    def __call__(self):
-        pass
-
-
-class FromEnvironment(type):
-    def __getattr__(cls, name):
-        return os.environ[name]
-
-
-class Variables(metaclass=FromEnvironment):
-    pass
-
-
-def test_a_lazy_proxy_is_left_out_without_being_made(monkeypatch):
-    # pytest would examine it too, if it were there during the collection.
-    monkeypatch.setattr(sys.modules[__name__], "LAZY", Lazy())
-    captured = Lazy()
-
-    @tool(pure=True)
-    def draw(is_wanted: bool) -> int:
-        return LAZY.number + captured() if is_wanted else random.SystemRandom().getrandbits(60)
-
-    with pytest.warns(UserWarning, match="LAZY, captured"):
-        assert draw(False) == draw(False)
-
-
-def test_a_tool_runs_uncached_if_a_class_raises_when_it_is_examined(monkeypatch):
-    @tool(pure=True, key=None)
-    def setting() -> str:
-        return Variables.MADE_UP
-
-    monkeypatch.setenv("MADE_UP", "first")
-    with pytest.warns(UserWarning, match="not cached.*KeyError"):
-        assert setting() == "first"
-    monkeypatch.setenv("MADE_UP", "second")
-    assert setting() == "second"
-
-
-def test_a_module_that_exits_is_imported_on_a_branch_that_is_not_taken():
-    Path("backend.py").write_text("raise SystemExit('this needs a GPU')")
-    source = """
-@evalmesh.tool(pure=True, key=None)
-def double(n):
-    if n < 0: import backend
-    return 2 * n
-print(double(21))"""
-    assert python(source) == "42\n"
-
-
-def test_a_tape_has_no_answer_of_a_tool_that_cannot_be_examined():
-    source = """
-import os
+UNEXAMINABLE = """
+import functools, os
 class Meta(type):
     def __getattr__(cls, name): return os.environ[name]
 config = Meta("Config", (), {})()
-@evalmesh.tool(pure=True, tape="tape.jsonl", key=None)
-def scaled(n): return n * FACTOR if n else config.n
-print(scaled(10))"""
-    assert [python(source.replace("FACTOR", it)) for it in "12"] == ["10\n", "20\n"]
+@functools.cache
+def helper(n): return n if n else config.n
+@evalmesh.tool(pure=True, key=None, OPTIONS)
+def scaled(n): return helper(n) * FACTOR
+@evalmesh.tool(pure=True, version=1)
+def outer(n): return scaled(n)
+print(outer(10))
+"""
 
 
-def test_a_signal_ends_the_import_of_a_lookup():
-    Path("backend.py").write_text("import signal; signal.raise_signal(signal.SIGTERM)")
-    source = """
-import signal, sys
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-@evalmesh.tool(pure=True, key=None)
-def double(n):
-    if n < 0: import backend
-try: double(21)
-except SystemExit as end: print(end.code)"""
-    assert python(source) == "143\n"
+@pytest.mark.parametrize("options", ["", "tape='t.jsonl'", "tape='t.jsonl', policy='once'"])
+def test_a_tool_that_cannot_be_examined_always_runs(options):
+    sources = [UNEXAMINABLE.replace("OPTIONS", options).replace("FACTOR", it) for it in "112"]
+    assert list(map(python, sources)) == ["10\n", "10\n", "20\n"]
 
 
-def test_a_proxy_of_a_text_is_an_argument_like_that_text():
-    class Text:
-        __class__ = str
+def test_a_proxy_that_fails_outside_its_context_gets_a_warning():
+    class Unbound:
+        @property
+        def __class__(self):
+            raise RuntimeError("there is no request")
 
-        def __init__(self, text):
-            self.text = text
+    request = Unbound()
 
-        def __str__(self):
-            return self.text
+    @tool(pure=True)
+    def draw(has_request: bool) -> int:
+        return request.number if has_request else random.SystemRandom().getrandbits(60)
 
-    shout = tool(pure=True, version=1, key=None, name="shout")(lambda text: str(text).upper())
-    assert [shout(Text(it)) for it in "ab"] == ["A", "B"]
+    with pytest.warns(UserWarning, match="not cached.*RuntimeError"):
+        first = draw(False)
+    assert draw(False) != first

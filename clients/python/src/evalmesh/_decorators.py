@@ -125,7 +125,7 @@ def arguments(walk: "Walk", decorator: Any, way: "Way") -> str:
 
 def constant(walk: "Walk", owner: Any, chain: tuple[str, ...], way: "Way") -> str:
     """A constant that the code takes from a function, wrapper or class, whoever has made that."""
-    if not chain or not walk.has_code or not callable(owner) or _kinds.is_proxy(owner):
+    if not chain or not walk.has_code or not callable(owner):
         return ""
     name, is_class = chain[0], issubclass(type(owner), type)
     if is_class and name == "__name__":

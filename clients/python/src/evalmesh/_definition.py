@@ -78,6 +78,8 @@ class Request(NamedTuple):
     """What the arguments hide, which may be code too."""
     is_unrecorded_refresh: bool
     """Whether it is a refresh whose key does not cover all that its result depends on."""
+    is_unexamined: bool
+    """Whether its code has a `Code.failure`."""
 
 
 class Misfit(Error):
@@ -284,7 +286,8 @@ class Definition:
         if objects and self.identity.given.is_memoised:
             state = self._add_hidden_state(body, values, objects, classes, is_taped)
         is_unrecorded = body.pop(_UNRECORDED, False)
-        return Request(body, root, list(classes), has_decimals, state, is_unrecorded)
+        is_unexamined = any(it.failure for it in codes)
+        return Request(body, root, list(classes), has_decimals, state, is_unrecorded, is_unexamined)
 
     def _check_code(self, body: dict[str, Any], codes: list[Code], is_taped: bool) -> None:
         unfollowed: list[str] = []
@@ -298,8 +301,6 @@ class Definition:
             has_draws |= code.has_draws
             if code.failure:
                 self._disable(body, f"it uses a value that raises {code.failure} when examined")
-                # A replay still looks for an answer.
-                body["keys"] = [*body["keys"], os.urandom(16).hex()]
         if has_draws and self.fields["class"] != "observed":
             unfollowed.append("the seed of its random numbers")
         self._warn_of_unfollowed(unfollowed)

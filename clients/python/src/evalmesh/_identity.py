@@ -59,7 +59,7 @@ class Code(NamedTuple):
     shape: str = ""
     """With a `version`, the digest of the result's annotation, even if `digest` is empty."""
     failure: str = ""
-    """See `Walk.failure`. No call of such code may be recorded or replayed."""
+    """The class of the error that has ended the walk. No call of such code is recorded."""
 
     def text(self, is_taped: bool) -> str:
         return self.digest if is_taped else self.digest + self.local
@@ -221,7 +221,14 @@ class Identity:
         code = self._walked.get(of)
         if code is None or code.outdated or not code.bindings.hold():
             self.changed = list(dict.fromkeys(code.bindings.changed())) if code else []
-            code = self._walked[of] = self._walk(of, self.given.version is None)
+            try:
+                code = self._walk(of, self.given.version is None)
+            except Exception as error:  # noqa: BLE001 (the tool may never touch what has raised)
+                # Looking at a value can run its code, as for Flask's `request` or Django's
+                # `settings`. The digest is one that no answer has.
+                digest, failure = os.urandom(16).hex(), type(error).__name__
+                code = Code(digest, [], False, Bindings(), [], shape=digest, failure=failure)
+            self._walked[of] = code
         return code if code.digest else None
 
     def _walk(self, of: type | None, has_code: bool) -> Code:
@@ -270,7 +277,6 @@ class Identity:
             walk.has_decimals and has_code,
             walk.has_draws and "seed" not in walk.mentioned,
             "" if has_code else digest,
-            walk.failure,
         )
 
     def result_hint(self) -> Any:

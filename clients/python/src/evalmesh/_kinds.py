@@ -10,7 +10,6 @@ import os
 import re
 import sys
 import time
-import traceback
 import types
 import typing
 from collections.abc import Mapping
@@ -148,30 +147,6 @@ def wrapped_by(value: Any) -> Any:
         return getattr(value, "__wrapped__", None)
 
 
-def is_proxy(value: Any) -> bool:
-    """Whether it passes for another object, as Flask's `request` and Django's `settings` do.
-
-    Even `isinstance` may make that object, or fail. That does no harm for a mock, for a wrapper of
-    wrapt, and for a task of Celery.
-    """
-    classes = type(value).__mro__[:-1]
-    if not any("__class__" in vars(it) for it in classes):
-        return False
-    names = {it.__name__ for it in classes}
-    is_wrapper = bool(names & {"ObjectProxy", "BaseObjectProxy"}) and "LazyObjectProxy" not in names
-    return not is_wrapper and "PromiseProxy" not in names and not is_mock(value)
-
-
-def is_from_signal(error: BaseException) -> bool:
-    """Whether a signal's handler has raised it, which is given the frame that it interrupts."""
-    for frame, _ in traceback.walk_tb(error.__traceback__):
-        given = [*frame.f_locals.values()]
-        given += [it for values in given if type(values) is tuple for it in values]
-        if frame.f_back is not None and any(it is frame.f_back for it in given):
-            return True
-    return False
-
-
 def is_mock(value: Any) -> bool:
     if type(value) is types.FunctionType:
         # `autospec` makes a function around the mock.
@@ -187,8 +162,7 @@ def is_added_to_builtins(name: str, value: Any) -> bool:
 
 def is_draw(value: Any) -> bool:
     """Whether it is a method of a generator of random numbers, as `random.sample` is."""
-    is_routine = not is_proxy(value) and inspect.isroutine(value)
-    owner = getattr(value, "__self__", None) if is_routine else None
+    owner = getattr(value, "__self__", None) if inspect.isroutine(value) else None
     return type(owner).__name__ in ("Random", "RandomState")
 
 
@@ -245,8 +219,6 @@ def is_code(value: Any) -> bool:
     """Whether it is a function, class, module or annotation, or a tuple of these."""
     if (kind := type(value)) is tuple:
         return bool(value) and all(map(is_code, value))
-    if is_proxy(value):
-        return False
     if inspect.isroutine(value) or inspect.isclass(value) or inspect.ismodule(value):
         return True
     return is_hint(kind) or kind.__name__ == "ufunc"

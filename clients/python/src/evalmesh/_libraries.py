@@ -44,9 +44,7 @@ def setting(walk: "Walk", module: Any, chain: tuple[str, ...], way: Way) -> str 
         is_setting = not value.is_absolute()
         walk.local[name] = walk.bindings.item(names, chain[0])
     if not is_standard and not is_setting and _kinds.SETTINGS.search(chain[0]):
-        is_code = not _kinds.is_proxy(value) and (
-            inspect.isclass(value) or inspect.ismodule(value) or inspect.isroutine(value)
-        )
+        is_code = inspect.isclass(value) or inspect.ismodule(value) or inspect.isroutine(value)
         if chain[0] == "get_option" or not is_code and value is not ABSENT:
             walk.leave_out(Way(name))
     if is_standard or chain[0].startswith("_") or not is_setting:

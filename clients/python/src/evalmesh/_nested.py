@@ -40,11 +40,12 @@ def variable(name: str, tool: Definition, is_taped: bool) -> str | None:
         return _inputs.value(name, is_taped)
     variants = _variants.visible(name.removeprefix(TOOL_PREFIX), tool.variant)
     described = [with_environment(it) for it in _variants.descriptions(variants, is_taped)]
-    if not is_taped and not _replays(with_environment(tool.options)):
-        for variant, it in zip(variants, described, strict=False):
-            # A direct call would run it, so no answer may stand for it.
-            if (code := variant.identity.code()) and code.unknown and not _replays(it):
-                it["identity"] += f" with {', '.join(code.unknown)}"
+    may_replay = is_taped or _replays(with_environment(tool.options))
+    for variant, it in zip(variants, described, strict=False):
+        # A direct call would run it, so no answer may stand for it.
+        code = variant.identity.code()
+        if code and (code.failure or code.unknown and not may_replay and not _replays(it)):
+            it["identity"] += f" with {', '.join(code.unknown) or code.failure}"
     return to_json(described)
 
 

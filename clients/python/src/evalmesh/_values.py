@@ -149,8 +149,7 @@ def content(value: Any) -> Any:
 def _built_in(value: Any) -> Any:
     for base in BUILT_IN:
         if isinstance(value, base):
-            is_proxy = not issubclass(type(value), base)
-            return base(value) if is_proxy else _AS_SCALAR.get(base, base)(value)
+            return _AS_SCALAR.get(base, base)(value)
     name = type(value).__qualname__
     raise TypeError(f"{name} is not JSON, bytes, an array, a dataclass, a model or registered")
 

@@ -72,8 +72,6 @@ class Walk:
         """The values of the globals that the code assigns. Their code is local too."""
         self.unknown: dict[str, None] = {}
         """The names of the local values that no digest stands for, such as mocks."""
-        self.failure = ""
-        """The error that has kept some of the code out of the digest."""
         self.has_decimals = self.has_draws = False
         """Whether the code uses the context of `decimal`, and the state of `random`."""
         self.followed: list[Any] = []
@@ -123,11 +121,11 @@ class Walk:
             known, strings = set(self._assigned), len(self._strings)
             self.is_quiet, self._keyed = False, [tool] if has_key else []
             self._warns_of_code = True
-            texts = [self._guarded(functools.partial(self.value, *root)) for root in roots]
+            texts = [self.value(*root) for root in roots]
             while self._pending or self._last:
                 if not self._pending:
                     self.is_quiet, self._warns_of_code = True, self._last[0] in self._unwarned
-                texts.append(self._guarded((self._pending or self._last).popleft()))
+                texts.append((self._pending or self._last).popleft()())
             self.followed = [it for _, it in self._numbers.values()]
             self._numbers.clear()
             self._hints.clear()
@@ -142,17 +140,6 @@ class Walk:
             self.bindings = Bindings()
             self._optional.clear()
             self.sentinels.clear()
-
-    def _guarded(self, describe: Callable[[], str]) -> str:
-        """Looking at a value can run its code, such as the `__getattr__` of a metaclass."""
-        try:
-            return describe()
-        except Exception as error:
-            # A tool may never touch that value, but it needs its arguments.
-            if self._tool is None or _kinds.is_from_signal(error):
-                raise
-            self.failure = type(error).__name__
-            return "?"
 
     def value(self, value: Any, way: Way) -> str:
         try:
@@ -179,8 +166,6 @@ class Walk:
 
     def named(self, value: Any, way: Way) -> str:
         name = way.name.rpartition(".")[2]
-        if _kinds.is_proxy(value):
-            return self.inner(value, way)
         if self._tool and value is self._tool and name == value.__name__:
             # The code calls the function itself, so its defaults are no arguments of the tool.
             return self.inner(value, way) + self._defaults(value)
@@ -286,9 +271,6 @@ class Walk:
             return self._module(value, way)
         if issubclass(kind, type):
             return self._class(value, way)
-        if _kinds.is_proxy(value):
-            self.follow_code_in(value)
-            return self.leave_out(way)
         if _kinds.is_hint(kind):
             try:
                 return _classes.annotation(self, value, way)
@@ -599,9 +581,7 @@ class Walk:
             if not self._is_of_project(module.partition(".")[0]):
                 return ""
             imported = importlib.__import__(module, fromlist=taken or ("__name__",))
-        except (Exception, SystemExit) as error:  # the function may never get there
-            if _kinds.is_from_signal(error):
-                raise
+        except Exception:  # noqa: BLE001 (the function may never get there)
             return self.leave_out(way.to(module))
         if taken:
             return str([self.variable(vars(imported), (name,), way) for name in taken])
