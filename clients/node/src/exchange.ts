@@ -459,6 +459,7 @@ export class Exchange {
   }
 
   async forget(): Promise<boolean> {
+    this.question.checkReach();
     if (this.#parent?.isMemoised) {
       warnOnce(`a tool that forgets an answer of \`${this.#tool.name}\` is not cached`);
     }

@@ -28,6 +28,8 @@ export interface Present {
   root?: string;
   /** Why the text lacks all that the function uses, so that no answer may be reused. */
   failure?: string;
+  /** A variable that has no value yet, so that later calls have another key. */
+  uninitialized?: string;
 }
 
 export class Identity {
@@ -69,7 +71,7 @@ export class Identity {
     const place = identity === undefined ? ` in ${this.#home.name(isTaped)}` : "";
     if (hasVersion) return { text: this.#base + place };
 
-    const { digest, unfollowed, hasRoot, size, failure } = this.#code(isTaped);
+    const { digest, unfollowed, hasRoot, size, failure, uninitialized } = this.#code(isTaped);
     if (size > LARGE && !isQuiet) {
       warnOnce(
         `the tool \`${name}\` uses more than ${LARGE} functions, perhaps of bundled libraries, ` +
@@ -84,7 +86,7 @@ export class Identity {
       );
     }
     const text = `${this.#base}${place} =${digest}`;
-    return { text, root: hasRoot ? this.#home.root : undefined, failure };
+    return { text, root: hasRoot ? this.#home.root : undefined, failure, uninitialized };
   }
 
   /** Its repository, if its clones share answers only because they are clones. */
@@ -105,9 +107,10 @@ export class Identity {
     try {
       const walk = new Walk(inspector, this.#home, this.#assigned, isTaped);
       const code = walk.from(this.#function, way);
+      const { uninitialized } = walk;
       // Others get the items of a stream before it is known that its key has not changed.
-      if (!this.#given.isStream || walk.uninitialized === undefined) return code;
-      return failed(`${walk.uninitialized} is not initialized yet`);
+      if (!this.#given.isStream || uninitialized === undefined) return { ...code, uninitialized };
+      return failed(`${uninitialized} is not initialized yet`);
     } catch (error) {
       return failed(messageOf(error));
     }
@@ -119,7 +122,7 @@ export class Identity {
   }
 }
 
-type Examined = Code & Pick<Present, "failure">;
+type Examined = Code & Pick<Present, "failure" | "uninitialized">;
 
 /** No other call gets this digest, whatever its policy is. */
 function failed(failure: string): Examined {

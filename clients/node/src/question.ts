@@ -13,7 +13,7 @@ import {
   keysOf,
   policyOf,
 } from "./definition.js";
-import { warnOnce } from "./errors.js";
+import { EvalmeshError, warnOnce } from "./errors.js";
 import { namesIn } from "./facts.js";
 import type { Present } from "./identity.js";
 import { type Attached, type Plain, bytesIn } from "./values.js";
@@ -50,6 +50,7 @@ export class Question {
     this.#tape = tape;
     this.#identity = tool.identity.present(tape !== undefined, false);
     this.policy = policyOf(tool.options);
+    if (this.policy === "write-only") this.checkReach();
     const obstacle = this.#whyNotCached();
     if (obstacle) {
       warnOnce(`the tool \`${tool.name}\` is not cached, because ${obstacle}`);
@@ -134,7 +135,8 @@ export class Question {
     const { identity, key, isMemoised } = this.#tool;
     if (!isMemoised || this.#tape === undefined) return undefined;
     const hasChanged = !!key && key.json !== this.#keys[0];
-    const fields = JSON.stringify({ identity: identity.former, doubtful: hasChanged });
+    const doubtful = hasChanged || this.#identity.failure !== undefined;
+    const fields = JSON.stringify({ identity: identity.former, doubtful });
     return `{"keys":[${key?.json ?? ""}],${fields.slice(1)}`;
   }
 
@@ -146,6 +148,18 @@ export class Question {
     if (json !== expected.json || !isDeepStrictEqual(attachments, expected.attachments)) {
       throw new Error("its arguments were changed during the call; copy them before changing them");
     }
+  }
+
+  /** Throws if other calls may have an answer that this one, which must end it, cannot find. */
+  checkReach(): void {
+    const { failure, uninitialized } = this.#identity;
+    const why = failure ?? (uninitialized && `${uninitialized} is not initialized yet`);
+    if (!why) return;
+    throw new EvalmeshError(
+      "node",
+      `the answer of \`${this.#tool.name}\` cannot be found, because what its code uses cannot be ` +
+        `examined (${why}); do this after its declarations, or add a \`version\``,
+    );
   }
 
   #whyNotCached(): string | undefined {

@@ -505,3 +505,10 @@ test("a stream is not shared while a constant of it is not initialized", async (
   await load(program);
   match((await warnings()).join(), /`s` is not cached, .*N is not initialized yet/);
 });
+
+test("an answer cannot be forgotten before the constants of its tool are initialized", async () => {
+  const program = `const late = tool("late", () => N, { pure: true });
+    await late.forget();
+    const N = 1, f = () => 0;`;
+  await rejects(load(program), /N is not initialized yet/);
+});

@@ -457,3 +457,24 @@ def test_a_proxy_that_fails_outside_its_context_gets_a_warning():
     with pytest.warns(UserWarning, match="not cached.*RuntimeError"):
         first = draw(False)
     assert draw(False) != first
+    for end_answer in [draw.forget, draw.options(policy="write-only")]:
+        with pytest.raises(evalmesh.Error, match="cannot be found"):
+            end_answer(False)
+    request = None
+    assert draw(False) == draw(False)
+
+
+def test_an_argument_may_hide_a_proxy_that_fails():
+    class Unbound:
+        @property
+        def __class__(self):
+            raise RuntimeError("there is no application")
+
+    class Settings(dict):
+        pass
+
+    settings = Settings(n=21)
+    settings.application = Unbound()
+    double = tool(pure=True, version=1, key=None, name="hiding")(lambda it: 2 * it["n"])
+    with pytest.warns(UserWarning, match="not cached.*RuntimeError"):
+        assert double(settings) == 42

@@ -78,8 +78,8 @@ class Request(NamedTuple):
     """What the arguments hide, which may be code too."""
     is_unrecorded_refresh: bool
     """Whether it is a refresh whose key does not cover all that its result depends on."""
-    is_unexamined: bool
-    """Whether its code has a `Code.failure`."""
+    failure: str
+    """The `Code.failure` of its code or arguments. Its key is then that of no answer."""
 
 
 class Misfit(Error):
@@ -285,9 +285,20 @@ class Definition:
         state = None
         if objects and self.identity.given.is_memoised:
             state = self._add_hidden_state(body, values, objects, classes, is_taped)
+        failure = next((it.failure for it in (*codes, state) if it and it.failure), "")
+        if failure:
+            if body.get("policy") == "write-only":
+                raise self.unexamined(failure)
+            self._disable(body, f"it uses a value that raises {failure} when examined")
         is_unrecorded = body.pop(_UNRECORDED, False)
-        is_unexamined = any(it.failure for it in codes)
-        return Request(body, root, list(classes), has_decimals, state, is_unrecorded, is_unexamined)
+        return Request(body, root, list(classes), has_decimals, state, is_unrecorded, failure)
+
+    def unexamined(self, failure: str) -> Error:
+        """For a call that must end an answer. Other calls, as within a request, may have one."""
+        return Error(
+            f"the answer of `{self.name}` cannot be found, because it uses a value that raises "
+            f"{failure} when examined; do this where that value works, or give the tool a `version`"
+        )
 
     def _check_code(self, body: dict[str, Any], codes: list[Code], is_taped: bool) -> None:
         unfollowed: list[str] = []
@@ -299,8 +310,6 @@ class Definition:
             outdated += code.outdated
             unknown += code.unknown
             has_draws |= code.has_draws
-            if code.failure:
-                self._disable(body, f"it uses a value that raises {code.failure} when examined")
         if has_draws and self.fields["class"] != "observed":
             unfollowed.append("the seed of its random numbers")
         self._warn_of_unfollowed(unfollowed)
@@ -384,12 +393,12 @@ class Definition:
             body["keys"] = [*body["keys"], {"@set-ups": sorted(local)}]
         return codes
 
-    def former_key(self, body: dict[str, Any]) -> str:
+    def former_key(self, body: dict[str, Any], has_failure: bool) -> str:
         """The identity and keys of version 0.1, for the entries of its tapes."""
         identity, keys = self.identity.former, self._former_keys
         # Then it is also the present key of arguments without the hidden state.
         is_ambiguous = identity == body["identity"] and keys != body["keys"]
-        is_doubtful = is_ambiguous or self.identity.has_changed_key()
+        is_doubtful = is_ambiguous or has_failure or self.identity.has_changed_key()
         return to_json({"identity": identity, "keys": keys, "doubtful": is_doubtful})
 
     def former_request(self, body: dict[str, Any]) -> dict[str, Any] | None:

@@ -124,8 +124,9 @@ class Exchange(Lookup):
         if self._claim or self._is_lost:
             await self._check_pending()
             await self._check_strays()
-            self._is_volatile |= self._asked.is_unexamined
-            if self.tool.has_changed(self.request, self._is_taped()):
+            if self._asked.failure:
+                self._is_volatile = True
+            elif self.tool.has_changed(self.request, self._is_taped()):
                 self._is_volatile = True
                 names = "".join(f" ({it})" for it in self.tool.identity.changed[:3])
                 warn_once(

@@ -219,13 +219,15 @@ class Identity:
 
     def _cached(self, of: type | None) -> Code | None:
         code = self._walked.get(of)
-        if code is None or code.outdated or not code.bindings.hold():
+        if code is None or code.outdated or code.failure or not code.bindings.hold():
             self.changed = list(dict.fromkeys(code.bindings.changed())) if code else []
             try:
                 code = self._walk(of, self.given.version is None)
+            except TimeoutError:  # from the handler of an alarm
+                raise
             except Exception as error:  # noqa: BLE001 (the tool may never touch what has raised)
                 # Looking at a value can run its code, as for Flask's `request` or Django's
-                # `settings`. The digest is one that no answer has.
+                # `settings`. The digest is one that no other call has.
                 digest, failure = os.urandom(16).hex(), type(error).__name__
                 code = Code(digest, [], False, Bindings(), [], shape=digest, failure=failure)
             self._walked[of] = code
@@ -333,6 +335,8 @@ class HiddenState:
         self._home, self._given = identity.home, identity.given
         self.unknown: list[str] = []
         """The names of what it had to leave out."""
+        self.failure = ""
+        """See `Code.failure`."""
         self._followed: dict[int, Any] = {}
         self._texts: Texts | None = None
         # The objects of a long list often have the same state. It is kept, so that ids stay unique.
@@ -369,7 +373,13 @@ class HiddenState:
             self._texts = self._texts or Texts(self._home.root, hides_secrets=self._is_taped)
             walk = Walk(self._home, self._given.version is None, self._texts)
             name = kind.__qualname__
-            digest = walk.digest([(state, Way(name, by_content=True))])
+            try:
+                digest = walk.digest([(state, Way(name, by_content=True))])
+            except TimeoutError:
+                raise
+            except Exception as error:  # noqa: BLE001 (as for `Code.failure`)
+                self.failure = type(error).__name__
+                return os.urandom(16).hex()
             if self._texts.local and not self._is_taped:
                 digest += _digest(list(self._texts.local))
             self._known[same] = digest, state
@@ -489,7 +499,8 @@ def _captured(function: Any, wrapped: Any) -> list[str]:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with contextlib.suppress(ValueError):  # the variable is not assigned yet
             value = cell.cell_contents
-            if isinstance(value, types.ModuleType) or (wrapped is not None and value is wrapped):
+            is_module = issubclass(type(value), types.ModuleType)
+            if is_module or (wrapped is not None and value is wrapped):
                 continue
         if name not in (function.__name__, "__class__"):
             names.append(name)

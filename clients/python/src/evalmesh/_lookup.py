@@ -233,7 +233,7 @@ class Lookup:
             self._secrets = _models.secrets(os.environ)
             env["=secrets"] = to_json(self._secrets | self._ignored_texts())
             if self.is_memoised:
-                env["=former"] = self.tool.former_key(self.request)
+                env["=former"] = self.tool.former_key(self.request, bool(self._asked.failure))
         body["env"] = env | {"=copy": self.tool.copy, "=parameters": ",".join(self.tool.keyed)}
         return body
 
@@ -601,6 +601,8 @@ class Lookup:
         return self.accepted() if name == "accept" else self.request.get(name)
 
     async def forget(self) -> bool:
+        if self._asked.failure:
+            raise self.tool.unexamined(self._asked.failure)
         if self._parent:
             self._parent.pending.calls.discard(self)
             self._parent.pending.doubt = f"it forgets an answer of `{self.tool.name}`"
