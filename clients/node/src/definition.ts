@@ -121,8 +121,8 @@ export function define(
   const isMemoised = !options.volatile && !options.effectful;
   // JavaScript may pass `null` for none.
   const identity = options.identity ?? undefined;
+  const given = { name, identity, hasVersion, hasKey, isMemoised };
   const isStream = /GeneratorFunction/.test(Object.prototype.toString.call(toolFunction));
-  const given = { name, identity, hasVersion, hasKey, isMemoised, isStream };
   const { version = 0, key } = options;
   const fixed = { name, version, class: classes[0] ?? "tracked", stream: isStream };
   const definition: Definition = {

@@ -18,7 +18,6 @@ export interface Given {
   hasVersion: boolean;
   hasKey: boolean;
   isMemoised: boolean;
-  isStream: boolean;
 }
 
 /** The identity at one moment. */
@@ -28,8 +27,6 @@ export interface Present {
   root?: string;
   /** Why the text lacks all that the function uses, so that no answer may be reused. */
   failure?: string;
-  /** A variable that has no value yet, so that later calls have another key. */
-  uninitialized?: string;
 }
 
 export class Identity {
@@ -71,7 +68,7 @@ export class Identity {
     const place = identity === undefined ? ` in ${this.#home.name(isTaped)}` : "";
     if (hasVersion) return { text: this.#base + place };
 
-    const { digest, unfollowed, hasRoot, size, failure, uninitialized } = this.#code(isTaped);
+    const { digest, unfollowed, hasRoot, size, failure } = this.#code(isTaped);
     if (size > LARGE && !isQuiet) {
       warnOnce(
         `the tool \`${name}\` uses more than ${LARGE} functions, perhaps of bundled libraries, ` +
@@ -86,7 +83,7 @@ export class Identity {
       );
     }
     const text = `${this.#base}${place} =${digest}`;
-    return { text, root: hasRoot ? this.#home.root : undefined, failure, uninitialized };
+    return { text, root: hasRoot ? this.#home.root : undefined, failure };
   }
 
   /** Its repository, if its clones share answers only because they are clones. */
@@ -105,12 +102,7 @@ export class Identity {
     if (!inspector) return this.#ownText("this runtime has no inspector");
     const way = { name: this.#given.name, skipsCaptured: this.#given.hasKey };
     try {
-      const walk = new Walk(inspector, this.#home, this.#assigned, isTaped);
-      const code = walk.from(this.#function, way);
-      const { uninitialized } = walk;
-      // Others get the items of a stream before it is known that its key has not changed.
-      if (!this.#given.isStream || uninitialized === undefined) return { ...code, uninitialized };
-      return failed(`${uninitialized} is not initialized yet`);
+      return new Walk(inspector, this.#home, this.#assigned, isTaped).from(this.#function, way);
     } catch (error) {
       return failed(messageOf(error));
     }
@@ -122,7 +114,7 @@ export class Identity {
   }
 }
 
-type Examined = Code & Pick<Present, "failure" | "uninitialized">;
+type Examined = Code & Pick<Present, "failure">;
 
 /** No other call gets this digest, whatever its policy is. */
 function failed(failure: string): Examined {

@@ -152,20 +152,18 @@ export class Question {
 
   /** Throws if other calls may have an answer that this one, which must end it, cannot find. */
   checkReach(): void {
-    const { failure, uninitialized } = this.#identity;
-    const why = failure ?? (uninitialized && `${uninitialized} is not initialized yet`);
-    if (!why) return;
-    throw new EvalmeshError(
-      "node",
-      `the answer of \`${this.#tool.name}\` cannot be found, because what its code uses cannot be ` +
-        `examined (${why}); do this after its declarations, or add a \`version\``,
-    );
+    if (this.#identity.failure === undefined) return;
+    const what = `the answer of \`${this.#tool.name}\` cannot be found`;
+    throw new EvalmeshError("node", `${what}, because ${this.#whyNotCached()}`);
   }
 
   #whyNotCached(): string | undefined {
     const [{ failure }, { hidden }] = [this.#identity, this.#encoded];
     if (failure !== undefined) {
-      return `what its code uses cannot be examined (${failure}); add a \`version\``;
+      return (
+        `what its code uses cannot be examined (${failure}); call it after its declarations, or ` +
+        "add a `version`"
+      );
     }
     if (!hidden || !this.#tool.isMemoised || this.#tool.key !== undefined) return undefined;
     return (

@@ -99,8 +99,6 @@ export class Walk {
   /** A tape must replay under mocks and without secrets, so less counts there. */
   readonly #isTaped: boolean;
   #root?: object;
-  /** A variable that the code names, and whose declaration has not run yet. */
-  uninitialized?: string;
 
   /** @param assigned What earlier walks from the same function have found. This one adds to it. */
   constructor(inspector: Inspector, home: Home, assigned: Set<string>, isTaped: boolean) {
@@ -465,10 +463,9 @@ export class Walk {
     const skipsCaptured = user.skipsCaptured && isCaptured(scope, scopes);
     const way = { name, skipsCaptured, scope: scopeOf(name, scopes) };
     const value = valueIn(scope, name);
-    if (value !== UNINITIALIZED) return this.#follow(value, path.slice(1), facts, way);
-    // If it gets its value during the call, the key changes, and the answer is not recorded.
-    this.uninitialized = name;
-    return "uninitialized";
+    // It may get any value before the code reads it.
+    if (value === UNINITIALIZED) throw new Error(`${name} is not initialized yet`);
+    return this.#follow(value, path.slice(1), facts, way);
   }
 
   /** Goes through modules and plain objects, so that only the property that is used counts. */

@@ -470,6 +470,7 @@ test("a constant counts although a helper is not initialized yet", async () => {
     const result = await early();
     const later = () => 0, f = () => result;`;
   deepEqual([await (await load(program(1)))(), await (await load(program(2)))()], [1, 2]);
+  match((await warnings()).join(), /`early` is not cached, .*later is not initialized yet/);
 });
 
 test("a constant that is initialized during a call does not stay in its answer", async () => {
@@ -477,7 +478,7 @@ test("a constant that is initialized during a call does not stay in its answer",
     const pending = early();
     const N = ${n}, result = await pending, f = () => result;`;
   deepEqual([await (await load(program(1)))(), await (await load(program(2)))()], [1, 2]);
-  match((await warnings()).join(), /`during` is not cached: a variable/);
+  match((await warnings()).join(), /`during` is not cached, .*N is not initialized yet/);
 });
 
 test("a tool with a spread is called beside a variable that is not initialized yet", async () => {
@@ -510,5 +511,6 @@ test("an answer cannot be forgotten before the constants of its tool are initial
   const program = `const late = tool("late", () => N, { pure: true });
     await late.forget();
     const N = 1, f = () => 0;`;
-  await rejects(load(program), /N is not initialized yet/);
+  await rejects(load(program), /cannot be found, .*N is not initialized yet/);
+  match((await warnings()).join(), /`late` is not cached/);
 });

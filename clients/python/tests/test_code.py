@@ -478,3 +478,5 @@ def test_an_argument_may_hide_a_proxy_that_fails():
     double = tool(pure=True, version=1, key=None, name="hiding")(lambda it: 2 * it["n"])
     with pytest.warns(UserWarning, match="not cached.*RuntimeError"):
         assert double(settings) == 42
+    with pytest.raises(TypeError, match="hides a value that raises RuntimeError"):
+        tool(pure=True, key=settings)(lambda: 0)

@@ -158,6 +158,8 @@ class Identity:
     def _encode_key(self) -> list[Any]:
         is_named, state = self.given.identity is None, HiddenState(self, is_taped=True)
         key = encode(self._key, is_named, state.digest)
+        if state.failure:
+            raise TypeError(f"a `key` hides a value that raises {state.failure}; give plain values")
         if self.given.keeps_keys:
             return [key]
         if state.is_used:
