@@ -63,7 +63,7 @@ pub(crate) fn stand_in_with_timeout(
     match ended {
         // A wait status has the exit code in its second byte.
         Ok(_) if has_expired => Some(Ok(ExitStatus::from_raw(i32::from(TIMEOUT_STATUS) << 8))),
-        Ok(ended) => Some(status_of(&ended)),
+        Ok(ended) => Some(status_of(ended)),
         Err(error) => has_started(&error).then_some(Err(error)),
     }
 }
@@ -124,7 +124,7 @@ fn run(
             ..recorder.end
         }),
     );
-    Some((status_of(&ended), reply.and_then(|reply| postcard::from_bytes(&reply).ok())))
+    Some((status_of(ended), reply.and_then(|reply| postcard::from_bytes(&reply).ok())))
 }
 
 /// Only errors of the system come before the program has started.
@@ -132,7 +132,7 @@ fn has_started(error: &io::Error) -> bool {
     error.raw_os_error().is_none()
 }
 
-fn status_of(ended: &Ended) -> io::Result<ExitStatus> {
+fn status_of(ended: Ended) -> io::Result<ExitStatus> {
     match ended.output_error {
         // The program wrote to a pipe of ours, and could not see the error.
         Some(error) if ended.status.success() && error != io::ErrorKind::BrokenPipe => {
