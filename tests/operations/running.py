@@ -215,7 +215,8 @@ class Reasons(unittest.TestCase):
         machine = Machine(self)
         said = machine.attempt("run", "-v", EVALMESH, "run", "--timeout", "9s", "true",
                                prefix=["bash", "-c", '"$@" 20</dev/null', "-"]).stderr
-        self.assertRegex(said, "ran, [^,]*, cached")
+        # The use of a descriptor would be named instead.
+        self.assertIn("with --timeout it runs each time", said)
 
     def test_a_command_that_is_not_observed_says_why(self):
         machine = Machine(self)

@@ -81,7 +81,7 @@ fn a_flaky_command_is_not_cached_as_a_part_until_its_inputs_change() {
     machine.behaves("cat source; exit 1").test(&["--fresh"]);
     assert!(!machine.behaves("cat source").run(&SUITE).is_cached());
     assert!(machine.edit("2").run(&SUITE).is_cached());
-    assert!(!machine.edit("1").run(&["sh", "-c", &nested("--timeout 1m")]).is_cached());
+    assert!(!machine.edit("1").attempt(&["run", "-v", "--no-parts"], &SUITE).is_cached());
     machine.test(&["--forget"]);
     assert!(machine.run(&SUITE).is_cached());
 }
@@ -90,7 +90,8 @@ fn a_flaky_command_is_not_cached_as_a_part_until_its_inputs_change() {
 fn a_forget_ends_the_commands_in_which_it_was_no_part_with_any_variables() {
     let machine = Machine::new("");
     let line = ["sh", "-c", &format!("OTHER=1 {}", nested("--timeout 1m"))];
-    assert!(machine.behaves("true").run(&line).is_cached() && machine.has_passed(&line));
+    machine.behaves("true").run(&line);
+    assert!(machine.has_passed(&line));
     machine.test(&["--forget"]);
     assert!(!machine.has_passed(&line));
 }
