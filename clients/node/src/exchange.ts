@@ -92,6 +92,8 @@ export class Exchange {
   #hasGivenUp = false;
   /** The claim of such a refresh, kept to tell the node whether it succeeds. */
   #parked?: { claim: { address: Address; id: string }; response: Response };
+  /** Whether it has called a tool that cannot be examined, also through others. */
+  #hasUnexaminedCall = false;
   hasChildren = false;
   /** The nested calls whose results the function has not been given. */
   readonly #openChildren = new Set<Exchange>();
@@ -139,6 +141,9 @@ export class Exchange {
   /** Tracks what the description of a nested tool does not show. */
   #dependOn(inner: Exchange): void {
     if (isDerivedToRun(inner.#tool)) this.#isVolatile = true;
+    for (let run = inner.#parent; run && !inner.question.isExamined; run = run.#parent) {
+      run.#hasUnexaminedCall = true;
+    }
     const { derivedDir } = inner.#tool;
     // The path of the checkout is not in this tool's key.
     if (this.question.hasCheckout(inner.question.arguments + JSON.stringify(derivedDir ?? null))) {
@@ -412,7 +417,9 @@ export class Exchange {
     }
     // A node of version 0.1, which gives no tickets, keeps the answer after that too.
     const isUnrecorded = this.#hasGivenUp || (this.#isVolatile && !this.#ticket);
-    if (this.isMemoised && this.#isRefresh && isUnrecorded) {
+    // A tape would keep the old entry for the definition that it has of the inner tool.
+    const isOutOfReach = this.#hasUnexaminedCall && this.isTaped;
+    if (this.isMemoised && this.#isRefresh && (isUnrecorded || isOutOfReach)) {
       await this.#forget().catch((error: unknown) => {
         warnOfOlder(this.#tool.name, error);
       });

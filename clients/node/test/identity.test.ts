@@ -499,6 +499,21 @@ test("a tool whose code cannot be examined gets no other answer, whatever its po
   match((await warnings()).join(), /`opaque` is not cached, because what its code uses/);
 });
 
+test("a refresh ends its entry although an inner tool cannot be examined", () => {
+  const program = `${IMPORT}
+    const { proxy, revoke } = Proxy.revocable({}, {}), [policy, factor] = process.argv.slice(2);
+    if (policy === "write-only") revoke();
+    const inner = tool("inner", (_, n) => (n ? proxy.n : 1), { pure: true });
+    const options = { observed: true, version: 1, key: null, tape: "refreshed.jsonl", policy };
+    const outer = tool("outer", async () => (await inner(0)) * factor, options);
+    process.stdout.write(String(await outer()));`;
+  write("refreshed.mjs", program);
+  const run = (policy: string, factor: string) =>
+    execFileSync(process.execPath, ["--no-warnings", "refreshed.mjs", policy, factor]).toString();
+  deepEqual([run("normal", "1"), run("normal", "2")], ["1", "1"]);
+  deepEqual([run("write-only", "3"), run("normal", "4")], ["3", "4"]);
+});
+
 test("a stream is not shared while a constant of it is not initialized", async () => {
   const program = `const s = tool("s", function* () { yield 1; if (!s) yield N; }, { pure: true });
     const items = await Array.fromAsync(s());

@@ -442,6 +442,30 @@ def test_a_tool_that_cannot_be_examined_always_runs(options):
     assert list(map(python, sources)) == ["10\n", "10\n", "20\n"]
 
 
+AROUND_A_PROXY = """
+class Unbound:
+    @property
+    def __class__(self): raise RuntimeError("there is no request")
+request = REQUEST
+@evalmesh.tool(pure=True)
+def inner(has_request): return request.number if has_request else 1
+@evalmesh.tool(pure=True, version=1)
+def middle(): return inner(False)
+@evalmesh.tool(observed=True, version=1, tape="t.jsonl")
+def outer(): return middle() * FACTOR
+print(outer.options(policy=POLICY)())
+"""
+
+
+def test_a_refresh_ends_its_entry_although_an_inner_tool_cannot_be_examined():
+    def run(request, policy, factor):
+        source = AROUND_A_PROXY.replace("REQUEST", request).replace("POLICY", repr(policy))
+        return int(python(source.replace("FACTOR", str(factor))))
+
+    assert [run("None", "normal", 1), run("None", "normal", 2)] == [1, 1]
+    assert [run("Unbound()", "write-only", 3), run("None", "normal", 4)] == [3, 4]
+
+
 def test_a_proxy_that_fails_outside_its_context_gets_a_warning():
     class Unbound:
         @property

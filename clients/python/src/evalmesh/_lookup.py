@@ -67,6 +67,8 @@ class Lookup:
     _has_given_up = False
     # The claim of such a refresh, kept to tell the node whether it succeeds.
     _parked: tuple[tuple[_http.Address, str], Connection] | None = None
+    # Whether it has called a tool that cannot be examined, also through others.
+    _has_unexamined_call = False
     _lookup_seconds = 0.0
     pauses: _pauses.Pauses
     # With it, the next node goes on where the lookup has ended.
@@ -354,6 +356,8 @@ class Lookup:
     async def _depend_on_call(self, inner: "Lookup") -> None:
         """Tracks what the description of a nested tool does not show."""
         self._is_volatile |= inner.tool.is_derived_to_run()
+        for run in self.stack() if inner._asked.failure else ():
+            run._has_unexamined_call = True
         names = _nested.implied_variables(
             inner.tool, inner._asked, self.tool, self._root, self._modules
         )
