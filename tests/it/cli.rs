@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -40,6 +41,21 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+/// A free address to which a node can come back after a stop. A port that the system has chosen
+/// may go to any other process meanwhile, so this one is below the range from which it chooses.
+pub(crate) fn lasting_address() -> String {
+    static GIVEN: AtomicU32 = AtomicU32::new(0);
+    loop {
+        // Each process has a block of its own, in case the tests run twice at a time.
+        let block = std::process::id() % 1000;
+        let port = 10_000 + 20 * block + GIVEN.fetch_add(1, Ordering::Relaxed);
+        let address = format!("127.0.0.1:{port}");
+        if TcpStream::connect(&address).is_err() {
+            return address;
+        }
+    }
+}
+
 /// A folder with the data directories of nodes.
 pub(crate) struct Folder(tempfile::TempDir);
 
@@ -55,19 +71,18 @@ impl Folder {
     pub(crate) fn up(&self, name: &str, more: &[&str]) -> Up {
         let data = self.path(name);
         let mut command = crate::support::evalmesh();
-        command.args([
-            "up",
-            "--data",
-            &data,
-            "--listen",
-            "127.0.0.1:0",
-            "--no-mdns",
-            "--patience",
-            "5s",
-        ]);
-        let process = command.args(more).stderr(Stdio::null()).spawn().expect("it starts");
-        let up = Up { data, process };
+        command.args(["up", "--data", &data, "--no-mdns", "--patience", "5s"]);
+        if !more.contains(&"--listen") {
+            command.args(["--listen", "127.0.0.1:0"]);
+        }
+        let log = tempfile::NamedTempFile::new().expect("a temporary file");
+        command.args(more).stderr(log.reopen().expect("it exists"));
+        let mut up = Up { data, process: command.spawn().expect("it starts") };
         wait_for("the node to answer", || {
+            if let Some(status) = up.process.try_wait().expect("it is a child") {
+                let told = text(&fs::read(&log).expect("it exists"));
+                panic!("the node `{name}` has ended with {status}: {told}");
+            }
             evalmesh(&["status", "--data", &up.data]).status.success()
         });
         up

@@ -1,6 +1,6 @@
 //! `evalmesh invite`, `join` and `peers expel`, between processes on the loopback interface.
 
-use crate::cli::{Folder, Up, evalmesh, run, text, wait_for, with_input};
+use crate::cli::{Folder, Up, evalmesh, lasting_address, run, text, wait_for, with_input};
 
 /// Whether a process has a listening TCP socket. Only an administrator can see that, so for others
 /// it is as expected.
@@ -55,10 +55,9 @@ fn a_node_opens_its_port_with_the_first_invitation() {
 #[cfg(unix)]
 #[test]
 fn an_invitation_works_once_and_over_a_restart() {
-    let folder = Folder::new();
-    let a = folder.up("a", &[]);
+    let (folder, address) = (Folder::new(), lasting_address());
+    let a = folder.up("a", &["--listen", &address]);
     let line = a.invite(&[]);
-    let address = a.line("listening");
     a.stop();
     let [b, c] = ["b", "c"].map(|name| folder.path(name));
     refused(&b, &line, 15, "cannot be reached");

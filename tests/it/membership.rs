@@ -6,11 +6,13 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::cli::{Folder, Up, evalmesh, run, text, wait_for, with_input};
+use crate::cli::{Folder, Up, evalmesh, lasting_address, run, text, wait_for, with_input};
 
-/// Running nodes with these names. The first has invited the others, and all have met.
+/// Running nodes with these names. The first has invited the others, and all have met. Each can
+/// come back to its address.
 fn fleet<const N: usize>(folder: &Folder, names: [&str; N]) -> [Up; N] {
-    let nodes = names.map(|name| folder.up(name, &["--name", name]));
+    let nodes =
+        names.map(|name| folder.up(name, &["--name", name, "--listen", &lasting_address()]));
     nodes[1..].iter().for_each(|node| nodes[0].let_in(&node.data));
     for node in &nodes {
         let known = || peers(node).iter().filter(|peer| peer["name"].is_string()).count();

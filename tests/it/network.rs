@@ -1,6 +1,5 @@
 //! Several nodes in this process, connected over the loopback interface.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,8 @@ use evalmesh::node::{FleetError, Network, Node};
 use evalmesh::reply::Reply;
 use evalmesh::request::{AnswerFrom, Class, Program, Request};
 use evalmesh::thread_pool::ThreadPool;
+
+use crate::cli::lasting_address;
 
 const PATIENCE: Duration = Duration::from_mins(1);
 
@@ -56,16 +57,17 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) {
 async fn a_holder_that_comes_back_answers_again() {
     let folder = tempfile::tempdir().expect("a folder");
     let asker = start(&folder.path().join("asker"), "127.0.0.1:0");
-    let holder = start(&folder.path().join("holder"), "127.0.0.1:0");
+    let address = lasting_address();
+    let holder = start(&folder.path().join("holder"), &address);
     join(&holder, &asker).await;
     holder.eval(question(9)).await.expect("it computes");
     until("the holder to be known", async || asker.status().await.index_facts > 0).await;
-    let (name, listened): (_, SocketAddr) = (holder.id(), holder.status().await.addresses[0]);
+    let name = holder.id();
     holder.shutdown();
     until("the holder to disconnect", async || asker.status().await.peers.is_empty()).await;
     // It returns at the same address and has forgotten everybody, so the asker must dial it.
     std::fs::remove_file(folder.path().join("holder/known-peers")).expect("it was written");
-    let holder = start(&folder.path().join("holder"), &listened.to_string());
+    let holder = start(&folder.path().join("holder"), &address);
     assert_eq!(holder.id(), name);
     until("the answer", async || {
         let answer = asker.eval(question(9).answer_from(AnswerFrom::HeldOnly)).await;
