@@ -17,6 +17,7 @@
 #   parts     sequences of edits in C, C++ and Rust projects: tests/differential/parts.py
 #   files     300 planted faults each for the test files of `node --test` and vitest
 #   agents    Claude Code, Codex and OpenCode from npm, with a stand-in model; needs root
+#   benches   checks the benchmark crates and the fuzzer, with only the features that they ask for
 #   iroh      compiles the benchmark that compares with iroh-blobs
 #
 # All builds are debug builds in one target directory, so they share their dependencies.
@@ -25,7 +26,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-steps=(package git fleet default monitors binaries systemd systems parts files agents iroh)
+steps=(package git fleet default monitors binaries systemd systems parts files agents benches iroh)
 released=(c804c23 490660e6) # the oldest first
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
@@ -176,6 +177,11 @@ step_agents() {
     cp "$program" "$work/agents/evalmesh"
     chmod a+x "$work"
     AGENTS=$work/agents/node_modules/.bin EVALMESH=$work/agents/evalmesh tests/agents/real.py
+}
+
+step_benches() {
+    cargo check --locked --manifest-path benches/workspace/Cargo.toml --no-default-features \
+        --bins --examples
 }
 
 step_iroh() {

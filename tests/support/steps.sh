@@ -12,8 +12,17 @@ step() {
     took=$(tail -n 1 "$log.time")
     ((status == 0)) || result="FAILED with status $status"
     printf '\n== %s\n%s\n== %s in %s: %s\n' "$*" "$(<"$log")" "$result" "$took" "$*"
+    ((status == 0)) || summarize "$*" "$log" >>"${summary_of_failures:-/dev/null}"
     rm "$log" "$log.time"
     return "$status"
+}
+
+# Prints why a step has failed, for the end of a long output: the reports of Rust's tests, unittest,
+# pytest and Node, or else the last lines.
+summarize() {
+    local reports='^thread .* panicked at |^(FAIL|ERROR): |^E   |^✖ '
+    printf '\n== FAILED: %s\n' "$1"
+    grep --text -E --max-count 5 --after-context 12 "$reports" "$2" || tail -n 30 "$2"
 }
 
 lanes=()
