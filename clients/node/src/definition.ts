@@ -227,19 +227,19 @@ export function keysOf(definition: Definition, args?: Plain): string[] {
 
 function presentKey({ name, key, mutableKey, isShared }: Definition): Plain | null | undefined {
   if (!mutableKey) return key;
-  let present: Plain;
+  let present: Plain | undefined;
   try {
     present = inline(encodePlain(mutableKey));
   } catch (error) {
     const message = `the key of \`${name}\` is no longer a value: ${messageOf(error)}`;
-    throw new TypeError(message, { cause: error });
+    if (!isShared) throw new TypeError(message, { cause: error });
   }
-  const { hidden } = present;
+  const hidden = present?.hidden;
   if (hidden) warnOnce(`the key of \`${name}\` has ${hidden}, which does not count`);
   if (!isShared) return present;
 
   // Tapes and other languages have its answers under the first key.
-  if (present.json !== key?.json) {
+  if (present?.json !== key?.json) {
     warnOnce(
       `the key of \`${name}\` was changed after its definition, which is not noticed with an ` +
         "`identity` and a `version`; define the tool when its key is complete",

@@ -26,6 +26,7 @@ import {
   isOfModule,
   isRelativeModule,
   ofModule,
+  unexamined,
   variable,
   warnIfLate,
   warnOfFormer,
@@ -92,8 +93,6 @@ export class Exchange {
   #hasGivenUp = false;
   /** The claim of such a refresh, kept to tell the node whether it succeeds. */
   #parked?: { claim: { address: Address; id: string }; response: Response };
-  /** Whether it has called a tool that cannot be examined, also through others. */
-  #hasUnexaminedCall = false;
   hasChildren = false;
   /** The nested calls whose results the function has not been given. */
   readonly #openChildren = new Set<Exchange>();
@@ -141,9 +140,6 @@ export class Exchange {
   /** Tracks what the description of a nested tool does not show. */
   #dependOn(inner: Exchange): void {
     if (isDerivedToRun(inner.#tool)) this.#isVolatile = true;
-    for (let run = inner.#parent; run && !inner.question.isExamined; run = run.#parent) {
-      run.#hasUnexaminedCall = true;
-    }
     const { derivedDir } = inner.#tool;
     // The path of the checkout is not in this tool's key.
     if (this.question.hasCheckout(inner.question.arguments + JSON.stringify(derivedDir ?? null))) {
@@ -217,17 +213,27 @@ export class Exchange {
       found = await this.#lookUp(MAX_RETRIES);
     } catch (error) {
       const former = hasKind(error, "missing") ? await this.#lookUpFormer() : undefined;
-      if (!former && !this.answer) throw error;
-      return former;
+      if (former || this.answer) return former;
+      if (hasKind(error, "missing")) this.#checkNested();
+      throw error;
     }
     if (this.#claim && ["normal", "read-only"].includes(this.question.policy ?? "normal")) {
       found = await this.#lookUpFormer();
     }
+    if (!found && !this.answer) this.#checkNested();
     // The node must know before the first item, which it would pass on to others.
     if (this.question.isUnrecordedRefresh) this.noteVolatile();
     if (this.#claim && !this.#former) await this.#retractReplacedFormer();
     if (this.#claim && this.#isPaid) this.#response?.onBroken(() => this.#resume());
     return found;
+  }
+
+  /** A tape takes a tool that cannot be examined for another one, whose entries it keeps. */
+  #checkNested(): void {
+    const why = unexamined(this.#tool, this.isTaped);
+    if (!why) return;
+    if (this.isMemoised && this.#isRefresh && this.isTaped) throw new EvalmeshError("node", why);
+    warnOnce(why);
   }
 
   /**
@@ -417,9 +423,7 @@ export class Exchange {
     }
     // A node of version 0.1, which gives no tickets, keeps the answer after that too.
     const isUnrecorded = this.#hasGivenUp || (this.#isVolatile && !this.#ticket);
-    // A tape would keep the old entry for the definition that it has of the inner tool.
-    const isOutOfReach = this.#hasUnexaminedCall && this.isTaped;
-    if (this.isMemoised && this.#isRefresh && (isUnrecorded || isOutOfReach)) {
+    if (this.isMemoised && this.#isRefresh && isUnrecorded) {
       await this.#forget().catch((error: unknown) => {
         warnOfOlder(this.#tool.name, error);
       });

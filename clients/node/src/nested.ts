@@ -74,6 +74,22 @@ export function variable(name: string, tool: Definition, isTaped: boolean): stri
   return listed(found, descriptions, isTaped);
 }
 
+/** Why the lookup of a tool cannot find the answers for which it has asked another one. */
+export function unexamined(tool: Definition, isTaped: boolean): string | undefined {
+  for (const name of tool.variables) {
+    if (!name.startsWith(TOOL_PREFIX)) continue;
+    for (const { definition } of registry.visible(name.slice(TOOL_PREFIX.length), tool.variant)) {
+      const { failure } = definition.identity.present(isTaped);
+      if (failure === undefined) continue;
+      return (
+        `the answer of \`${tool.name}\` cannot be found, because what \`${definition.name}\` ` +
+        `uses cannot be examined (${failure}); call it after the declarations, or add a \`version\``
+      );
+    }
+  }
+  return undefined;
+}
+
 /** What the lookup of the outer tool will find of the inner one. */
 export function asNested(
   inner: Definition,

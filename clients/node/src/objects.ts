@@ -67,8 +67,9 @@ export function propertyOf(
   if (typeof owner !== "object" || owner === null) return undefined;
   try {
     if (isModule(owner) && !(key in Object.prototype)) return { value: Reflect.get(owner, key) };
-  } catch {
-    // The module has not initialised it yet.
+  } catch (error) {
+    // The module has not initialized it yet, so its value is unknown.
+    if (types.isModuleNamespaceObject(owner)) throw error;
     return {};
   }
   if (types.isProxy(owner)) return undefined;

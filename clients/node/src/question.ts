@@ -135,7 +135,7 @@ export class Question {
     const { identity, key, isMemoised } = this.#tool;
     if (!isMemoised || this.#tape === undefined) return undefined;
     const hasChanged = !!key && key.json !== this.#keys[0];
-    const doubtful = hasChanged || !this.isExamined;
+    const doubtful = hasChanged || this.#identity.failure !== undefined;
     const fields = JSON.stringify({ identity: identity.former, doubtful });
     return `{"keys":[${key?.json ?? ""}],${fields.slice(1)}`;
   }
@@ -150,14 +150,9 @@ export class Question {
     }
   }
 
-  /** Whether the key stands for all that the tool's code uses. */
-  get isExamined(): boolean {
-    return this.#identity.failure === undefined;
-  }
-
   /** Throws if other calls may have an answer that this one, which must end it, cannot find. */
   checkReach(): void {
-    if (this.isExamined) return;
+    if (this.#identity.failure === undefined) return;
     const what = `the answer of \`${this.#tool.name}\` cannot be found`;
     throw new EvalmeshError("node", `${what}, because ${this.#whyNotCached()}`);
   }

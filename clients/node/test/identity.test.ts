@@ -499,19 +499,40 @@ test("a tool whose code cannot be examined gets no other answer, whatever its po
   match((await warnings()).join(), /`opaque` is not cached, because what its code uses/);
 });
 
-test("a refresh ends its entry although an inner tool cannot be examined", () => {
+test("a refresh on a tape fails if an inner tool cannot be examined", () => {
   const program = `${IMPORT}
     const { proxy, revoke } = Proxy.revocable({}, {}), [policy, factor] = process.argv.slice(2);
     if (policy === "write-only") revoke();
     const inner = tool("inner", (_, n) => (n ? proxy.n : 1), { pure: true });
     const options = { observed: true, version: 1, key: null, tape: "refreshed.jsonl", policy };
     const outer = tool("outer", async () => (await inner(0)) * factor, options);
-    process.stdout.write(String(await outer()));`;
+    process.stdout.write(String(await outer().catch((error) => error.message)));`;
   write("refreshed.mjs", program);
   const run = (policy: string, factor: string) =>
     execFileSync(process.execPath, ["--no-warnings", "refreshed.mjs", policy, factor]).toString();
   deepEqual([run("normal", "1"), run("normal", "2")], ["1", "1"]);
-  deepEqual([run("write-only", "3"), run("normal", "4")], ["3", "4"]);
+  match(run("write-only", "3"), /cannot be found, because what `inner` uses cannot be examined/);
+});
+
+test("an export that is not initialized yet does not count as undefined", () => {
+  write("config.mjs", `import "./early.mjs"; export const MODEL = process.argv[2];`);
+  const program = `${IMPORT} import * as config from "./config.mjs";
+    const model = async () => (await 0, config.MODEL ?? "default");
+    void tool("model", model, { pure: true, key: null })().then(console.log);`;
+  write("early.mjs", program);
+  const run = (...model: string[]) =>
+    execFileSync(process.execPath, ["--no-warnings", "config.mjs", ...model]).toString();
+  deepEqual([run(), run("big")], ["default\n", "big\n"]);
+});
+
+test("a shared tool keeps a key that is no longer a value", async () => {
+  const key: Record<string, unknown> = { model: "a" };
+  const options = { observed: true, identity: "kept", version: 1, key };
+  const draw = tool("kept", () => Math.random(), options);
+  const first = await draw();
+  key.onToken = () => 0;
+  equal(await draw(), first);
+  match((await warnings()).join(), /the key of `kept` was changed after its definition/);
 });
 
 test("a stream is not shared while a constant of it is not initialized", async () => {

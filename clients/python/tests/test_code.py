@@ -453,17 +453,92 @@ def inner(has_request): return request.number if has_request else 1
 def middle(): return inner(False)
 @evalmesh.tool(observed=True, version=1, tape="t.jsonl")
 def outer(): return middle() * FACTOR
-print(outer.options(policy=POLICY)())
+try: print(outer.options(policy=POLICY)())
+except evalmesh.Error as error: print(error)
 """
 
 
-def test_a_refresh_ends_its_entry_although_an_inner_tool_cannot_be_examined():
+def test_a_refresh_on_a_tape_fails_if_an_inner_tool_cannot_be_examined():
     def run(request, policy, factor):
         source = AROUND_A_PROXY.replace("REQUEST", request).replace("POLICY", repr(policy))
-        return int(python(source.replace("FACTOR", str(factor))))
+        return python(source.replace("FACTOR", str(factor))).strip()
 
-    assert [run("None", "normal", 1), run("None", "normal", 2)] == [1, 1]
-    assert [run("Unbound()", "write-only", 3), run("None", "normal", 4)] == [3, 4]
+    assert [run("None", "normal", 1), run("None", "normal", 2)] == ["1", "1"]
+    assert "its call of `inner` uses a value that raises" in run("Unbound()", "write-only", 3)
+    assert [run("None", "write-only", 4), run("None", "normal", 5)] == ["4", "4"]
+
+
+def unbound(error):
+    class Unbound:
+        @property
+        def __class__(self):
+            raise error
+
+    return Unbound()
+
+
+@pytest.mark.parametrize("error", [AttributeError, TypeError])
+def test_no_error_of_a_proxy_passes_for_a_value_that_is_left_out(error):
+    @dataclasses.dataclass(frozen=True)
+    class Config:
+        user: object
+
+    config = Config(unbound(error))
+
+    @tool(pure=True)
+    def draw(has_user: bool) -> int:
+        return config.user.number if has_user else random.SystemRandom().getrandbits(60)
+
+    with pytest.warns(UserWarning, match=f"not cached.*{error.__name__}"):
+        assert draw(False) != draw(False)
+
+
+def test_a_module_that_raises_at_the_lookup_is_not_left_out():
+    source = """
+import os
+@evalmesh.tool(pure=True, key=None)
+def price():
+    os.environ["IS_SET_UP"] = "1"
+    from shop import PRICE
+    return PRICE
+print(price())"""
+    for price in ["1", "200"]:
+        Path("shop.py").write_text(f"import os; os.environ['IS_SET_UP']; PRICE = {price}")
+        assert python(source).strip() == price
+
+
+def test_the_class_of_a_nested_argument_may_name_a_proxy_that_fails():
+    source = """
+import dataclasses
+class Unbound:
+    @property
+    def __class__(self): raise RuntimeError("there is no request")
+request = Unbound()
+@dataclasses.dataclass
+class Page:
+    n: int
+    def url(self): return request.url
+@evalmesh.tool(pure=True)
+def inner(page): return page.n * 2
+print(evalmesh.tool(pure=True, version=1)(lambda: inner(Page(21)))())"""
+    assert python(source) == "42\n"
+
+
+def test_a_tape_does_not_make_an_ignored_proxy():
+    @tool(pure=True, version=1, ignore=["client"], tape="t.jsonl")
+    def ask(n: int, client) -> int:
+        return n
+
+    assert ask(1, unbound(RuntimeError)) == 1
+
+
+def test_a_shared_tool_keeps_a_key_that_is_no_longer_a_value():
+    config = {"model": "a"}
+    draw = tool(observed=True, identity="kept", version=1, key=config)(lambda: random.random())
+    first = draw()
+    config["client"] = object()
+    with pytest.warns(UserWarning, match="keeps the value that it was defined with"):
+        assert draw() == first
 
 
 def test_a_proxy_that_fails_outside_its_context_gets_a_warning():

@@ -12,7 +12,7 @@ import weakref
 from typing import Any, Union, get_args, get_origin
 
 from . import _variants
-from ._identity import Code, follow_local, module_name
+from ._identity import Code, examined, follow_local, module_name
 from ._project import Home
 from ._walk import Walk
 from ._way import Way
@@ -26,15 +26,20 @@ _walked: weakref.WeakKeyDictionary[Home, dict[str, tuple[object, Code]]] = (
 
 
 def value(name: str, is_taped: bool) -> str | None:
+    found = codes(name)
+    if not found or (not is_taped and any(it.unknown for it in found)):
+        return None
+    return " ".join(sorted({it.text(is_taped) for it in found}))
+
+
+def codes(name: str) -> list[Code]:
+    """What a variable stands for."""
     path, _, tool = name.removeprefix(PREFIX).partition(" for ")
     module, _, inside = path.partition(":")
     # A script that is also imported has each class twice.
     paths = {path, f"__main__:{inside}"} if module == _imported_as("__main__") else {path}
     homes = {it.identity.home for it in _variants.visible(tool, None)}
-    codes = [_code(it, home) for it in paths if _find(it) is not None for home in homes]
-    if not codes or (not is_taped and any(it.unknown for it in codes)):
-        return None
-    return " ".join(sorted({it.text(is_taped) for it in codes}))
+    return [_code(it, home) for it in paths if _find(it) is not None for home in homes]
 
 
 def name_of(code: Named, tool: str) -> str | None:
@@ -106,10 +111,14 @@ def _find(path: str) -> Any:
 def _code(path: str, home: Home) -> Code:
     found, walked = _find(path), _walked.setdefault(home, {})
     before, code = walked.get(path, (None, None))
-    if code is None or before is not found or not code.bindings.hold():
-        walk = Walk(home, True)
-        digest = walk.digest([(found, Way(path.partition(":")[2]))])
-        local, unknown = follow_local(walk)
-        code = Code(digest, [], walk.texts.has_root, walk.bindings, [], local, unknown)
+    if code is None or code.failure or before is not found or not code.bindings.hold():
+        code = examined(lambda: _walk(found, path.partition(":")[2], home))
         walked[path] = found, code
     return code
+
+
+def _walk(found: Named, name: str, home: Home) -> Code:
+    walk = Walk(home, True)
+    digest = walk.digest([(found, Way(name))])
+    local, unknown = follow_local(walk)
+    return Code(digest, [], walk.texts.has_root, walk.bindings, [], local, unknown)

@@ -334,8 +334,6 @@ class Exchange(Lookup):
             with contextlib.suppress(Error):
                 self._has_given_up = not await self._commit(None)
         is_unrecorded = self._has_given_up or (self._is_volatile and not self._ticket)
-        # A tape would keep the old entry for the definition that it has of the inner tool.
-        is_unrecorded |= self._has_unexamined_call and self._is_taped()
         if not (self._is_refresh() and is_unrecorded):
             return
         try:

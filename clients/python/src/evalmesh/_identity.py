@@ -16,6 +16,7 @@ from . import _classes, _former, _held, _kinds, _libraries, _setups, _source
 from ._bindings import Bindings
 from ._constants import Texts
 from ._errors import warn_once
+from ._kinds import failure_of
 from ._project import Home
 from ._statements import Statements
 from ._values import (
@@ -63,6 +64,18 @@ class Code(NamedTuple):
 
     def text(self, is_taped: bool) -> str:
         return self.digest if is_taped else self.digest + self.local
+
+
+def examined(walk: Callable[[], Code]) -> Code:
+    """Looking at a value can run its code, as for Flask's `request` or Django's `settings`. If that
+    raises, the digest is one that no other call has."""
+    try:
+        return walk()
+    except TimeoutError:  # from the handler of an alarm
+        raise
+    except Exception as error:  # noqa: BLE001 (the tool may never touch what has raised)
+        digest = os.urandom(16).hex()
+        return Code(digest, [], False, Bindings(), [], shape=digest, failure=failure_of(error))
 
 
 class Given(NamedTuple):
@@ -142,7 +155,12 @@ class Identity:
         """The `key` as it is now. The list is the same object until the key changes."""
         if self._key is None or type(self._key) in SCALARS:
             return self._keys
-        keys = self._encode_key()
+        try:
+            keys = self._encode_key()
+        except (TypeError, ValueError, RecursionError):
+            if not self.given.keeps_keys:
+                raise
+            keys = []
         if (text := to_json(keys)) == self._keys_text:
             return self._keys
         if self.given.keeps_keys:
@@ -223,16 +241,7 @@ class Identity:
         code = self._walked.get(of)
         if code is None or code.outdated or code.failure or not code.bindings.hold():
             self.changed = list(dict.fromkeys(code.bindings.changed())) if code else []
-            try:
-                code = self._walk(of, self.given.version is None)
-            except TimeoutError:  # from the handler of an alarm
-                raise
-            except Exception as error:  # noqa: BLE001 (the tool may never touch what has raised)
-                # Looking at a value can run its code, as for Flask's `request` or Django's
-                # `settings`. The digest is one that no other call has.
-                digest, failure = os.urandom(16).hex(), type(error).__name__
-                code = Code(digest, [], False, Bindings(), [], shape=digest, failure=failure)
-            self._walked[of] = code
+            code = self._walked[of] = examined(lambda: self._walk(of, self.given.version is None))
         return code if code.digest else None
 
     def _walk(self, of: type | None, has_code: bool) -> Code:
@@ -290,7 +299,8 @@ class Identity:
     def numbered_enums(self, hints: list[Any]) -> list[str]:
         """The enums in these annotations whose values depend on the order of their members."""
         walk = Walk(self.home, has_code=False)
-        walk.digest((it, Way("", by_content=True, is_quiet=True)) for it in hints)
+        roots = [(it, Way("", by_content=True, is_quiet=True)) for it in hints]
+        examined(lambda: Code(walk.digest(roots), [], False, walk.bindings, []))
         return [it.__name__ for it in walk.enums if _is_numbered(it)]
 
     def _is_outdated(self, cache: Any, digest: str) -> bool:
@@ -380,7 +390,7 @@ class HiddenState:
             except TimeoutError:
                 raise
             except Exception as error:  # noqa: BLE001 (as for `Code.failure`)
-                self.failure = type(error).__name__
+                self.failure = failure_of(error)
                 return os.urandom(16).hex()
             if self._texts.local and not self._is_taped:
                 digest += _digest(list(self._texts.local))

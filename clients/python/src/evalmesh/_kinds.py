@@ -147,6 +147,23 @@ def wrapped_by(value: Any) -> Any:
         return getattr(value, "__wrapped__", None)
 
 
+class Unbound(Exception):
+    """A proxy has raised an error that would be taken for a "no" about its object."""
+
+
+def check_bound(value: Any) -> None:
+    """`isinstance` swallows an `AttributeError`, and a `TypeError` means that a value is opaque."""
+    try:
+        _ = value.__class__
+    except (AttributeError, TypeError) as error:
+        raise Unbound from error
+
+
+def failure_of(error: Exception) -> str:
+    """See `Code.failure`."""
+    return type(error.__cause__ if isinstance(error, Unbound) else error).__name__
+
+
 def is_mock(value: Any) -> bool:
     if type(value) is types.FunctionType:
         # `autospec` makes a function around the mock.

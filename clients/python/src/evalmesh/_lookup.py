@@ -67,8 +67,6 @@ class Lookup:
     _has_given_up = False
     # The claim of such a refresh, kept to tell the node whether it succeeds.
     _parked: tuple[tuple[_http.Address, str], Connection] | None = None
-    # Whether it has called a tool that cannot be examined, also through others.
-    _has_unexamined_call = False
     _lookup_seconds = 0.0
     pauses: _pauses.Pauses
     # With it, the next node goes on where the lookup has ended.
@@ -333,6 +331,7 @@ class Lookup:
             items = await self._look_up_fitting()
         except Missing:
             if (found := await self._look_up_former()) is None:
+                self._check_nested()
                 raise
             return found
         if self.answer:
@@ -341,6 +340,8 @@ class Lookup:
         is_miss = self._claim and self.request.get("policy", "normal") in ("normal", "read-only")
         if is_miss and (found := await self._look_up_former()) is not None:
             return found
+        if not items:
+            self._check_nested()
         if self._asked.is_unrecorded_refresh:
             # The node must know before the first item, which it would pass on to others.
             self._is_volatile = True
@@ -353,11 +354,16 @@ class Lookup:
             )
         return items
 
+    def _check_nested(self) -> None:
+        """A tape takes a tool that cannot be examined for another one, whose entries it keeps."""
+        if why := _nested.unexamined(self.tool):
+            if self._is_refresh() and self._is_taped():
+                raise Error(why)
+            warn_once(why)
+
     async def _depend_on_call(self, inner: "Lookup") -> None:
         """Tracks what the description of a nested tool does not show."""
         self._is_volatile |= inner.tool.is_derived_to_run()
-        for run in self.stack() if inner._asked.failure else ():
-            run._has_unexamined_call = True
         names = _nested.implied_variables(
             inner.tool, inner._asked, self.tool, self._root, self._modules
         )
@@ -611,7 +617,10 @@ class Lookup:
             self._parent.pending.calls.discard(self)
             self._parent.pending.doubt = f"it forgets an answer of `{self.tool.name}`"
         self._parent = None
-        return await self._forget() | await self._forget_former("replay")
+        has_forgotten = await self._forget() | await self._forget_former("replay")
+        if not has_forgotten and (why := _nested.unexamined(self.tool)):
+            raise Error(why)
+        return has_forgotten
 
     async def _forget_former(self, policy: str) -> bool:
         """With `write-only` the answer counts as replaced, which holds on other members too."""

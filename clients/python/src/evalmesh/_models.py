@@ -46,9 +46,10 @@ _told: dict[str, str] = {}
 
 def secrets(values: Mapping[str, Any]) -> dict[str, str]:
     """The texts that may have secrets. The node decides, and keeps them off tapes."""
-    named = ((name, values.get(name)) for name in list(values))
-    decoded = ((k, v.decode(errors="replace") if isinstance(v, bytes) else v) for k, v in named)
-    texts = ((name, value) for name, value in decoded if isinstance(value, str))
+    named: list[tuple[str, Any]] = [(name, values.get(name)) for name in list(values)]
+    # `isinstance` would make the object behind a lazy proxy.
+    plain = ((k, v) for k, v in named if issubclass(type(v), str | bytes))
+    texts = ((k, v.decode(errors="replace") if isinstance(v, bytes) else v) for k, v in plain)
     found = ((k, v) for k, v in texts if _MAY_BE_SECRET.search(k) or _URL_WITH_USER.search(v))
     # Bytes that are not UTF-8 cannot be sent.
     return {name: value for name, value in found if not re.search("[\ud800-\udfff]", name + value)}

@@ -49,6 +49,23 @@ def variable(name: str, tool: Definition, is_taped: bool) -> str | None:
     return to_json(described)
 
 
+def unexamined(tool: Definition) -> str | None:
+    """Why the lookup of a tool cannot find the answers for which it has asked another one."""
+    for name in tuple(tool.variables):
+        inner, codes = name.removeprefix(TOOL_PREFIX), []
+        if name.startswith(TOOL_PREFIX):
+            codes = [it.identity.code() for it in _variants.visible(inner, tool.variant)]
+        elif name.startswith(_argument_code.PREFIX):
+            inner, codes = name.partition(" for ")[2], [*_argument_code.codes(name)]
+        if failure := next((it.failure for it in codes if it and it.failure), None):
+            return (
+                f"the answer of `{tool.name}` cannot be found, because its call of `{inner}` uses "
+                f"a value that raises {failure} when examined; call it where that value works, or "
+                f"give `{inner}` a `version`"
+            )
+    return None
+
+
 def _replays(settings: Mapping[str, object]) -> bool:
     return "tape" in settings or settings.get("policy") in ("replay", "once")
 

@@ -271,6 +271,7 @@ class Walk:
             return self._module(value, way)
         if issubclass(kind, type):
             return self._class(value, way)
+        _kinds.check_bound(value)
         if _kinds.is_hint(kind):
             try:
                 return _classes.annotation(self, value, way)
@@ -581,7 +582,7 @@ class Walk:
             if not self._is_of_project(module.partition(".")[0]):
                 return ""
             imported = importlib.__import__(module, fromlist=taken or ("__name__",))
-        except Exception:  # noqa: BLE001 (the function may never get there)
+        except ImportError:  # it is optional, or the function never gets there
             return self.leave_out(way.to(module))
         if taken:
             return str([self.variable(vars(imported), (name,), way) for name in taken])
