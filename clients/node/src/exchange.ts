@@ -93,6 +93,8 @@ export class Exchange {
   #hasGivenUp = false;
   /** The claim of such a refresh, kept to tell the node whether it succeeds. */
   #parked?: { claim: { address: Address; id: string }; response: Response };
+  /** Why a request of this refresh had no definition of an inner tool. It may have one by now. */
+  #unexamined?: string;
   hasChildren = false;
   /** The nested calls whose results the function has not been given. */
   readonly #openChildren = new Set<Exchange>();
@@ -230,7 +232,7 @@ export class Exchange {
 
   /** A tape takes a tool that cannot be examined for another one, whose entries it keeps. */
   #checkNested(): void {
-    const why = unexamined(this.#tool, this.isTaped);
+    const why = this.#unexamined ?? unexamined(this.#tool, this.isTaped);
     if (!why) return;
     if (this.isMemoised && this.#isRefresh && this.isTaped) throw new EvalmeshError("node", why);
     warnOnce(why);
@@ -563,6 +565,7 @@ export class Exchange {
     const tool = this.#tool;
     const isTaped = this.isTaped;
     const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
+    if (this.#isRefresh) this.#unexamined ??= unexamined(tool, isTaped);
     // A nested call that misses under replay would keep the outer one from being cached.
     const outer = isResumed || this.#former ? undefined : this.#parent;
     const parent = outer && outer.#claim?.id;

@@ -49,13 +49,24 @@ export function isPlain(value: object): boolean {
 
 /** Whether this is an ES module, or what a compiler has made of one. */
 export function isModule(value: object): boolean {
-  if (Object.prototype.toString.call(value) === "[object Module]") return true;
+  // A plain read would make the object behind a lazy proxy.
+  if (Object.getOwnPropertyDescriptor(value, Symbol.toStringTag)?.value === "Module") return true;
   if (types.isProxy(value)) return false;
   if (Object.hasOwn(value, "__esModule")) return true;
   // A compiler's view of a CommonJS module has a getter for each of the module's properties.
   const isGetter = (key: string) => Object.getOwnPropertyDescriptor(value, key)?.get !== undefined;
   const others = () => Object.keys(value).filter((it) => it !== "default");
   return Object.hasOwn(value, "default") && others().every(isGetter);
+}
+
+function exportOf(module: object, key: string): { value?: unknown } {
+  try {
+    return { value: Reflect.get(module, key) };
+  } catch (error) {
+    // It is not initialized yet, and may get any value. Other errors are those of removed exports.
+    if ((error as Error | undefined)?.name === "ReferenceError") throw error;
+    return {};
+  }
 }
 
 /** A property of a module or plain object. Only the getters of modules and of Node are called. */
@@ -65,13 +76,7 @@ export function propertyOf(
   isOfNode?: (getter: object) => boolean,
 ): { value?: unknown } | undefined {
   if (typeof owner !== "object" || owner === null) return undefined;
-  try {
-    if (isModule(owner) && !(key in Object.prototype)) return { value: Reflect.get(owner, key) };
-  } catch (error) {
-    // The module has not initialized it yet, so its value is unknown.
-    if (types.isModuleNamespaceObject(owner)) throw error;
-    return {};
-  }
+  if (isModule(owner) && !(key in Object.prototype)) return exportOf(owner, key);
   if (types.isProxy(owner)) return undefined;
   const isExports = key === "exports" && owner instanceof Module;
   if (!isExports && !isPlain(owner)) return undefined;

@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 import { cpSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { test } from "node:test";
-import { pathToFileURL } from "node:url";
+import { fileURLToPath, pathToFileURL } from "node:url";
 
 import { type Tool, tool } from "evalmesh";
 
@@ -523,6 +523,34 @@ test("an export that is not initialized yet does not count as undefined", () => 
   const run = (...model: string[]) =>
     execFileSync(process.execPath, ["--no-warnings", "config.mjs", ...model]).toString();
   deepEqual([run(), run("big")], ["default\n", "big\n"]);
+});
+
+test("a key does not stand for the top level of what tsx has compiled", () => {
+  const run = (model: string) => {
+    const program = `(() => {
+      const { tool } = require(${JSON.stringify(fileURLToPath(import.meta.resolve("evalmesh")))});
+      const MODEL = "${model}";
+      tool("compiled", () => MODEL, { pure: true, key: null })().then(console.log);
+    })();`;
+    write("compiled.cjs", program);
+    return execFileSync(process.execPath, ["compiled.cjs"]).toString();
+  };
+  deepEqual([run("small"), run("big")], ["small\n", "big\n"]);
+});
+
+test("a compiled export that is not initialized yet does not count as undefined", async () => {
+  const program = (n: number) => `const config = { __esModule: true, get N() { return N; } };
+    const pending = tool("export", () => config.N, { pure: true, key: null })();
+    const N = ${n}, result = await pending, f = () => result;`;
+  deepEqual([await (await load(program(1)))(), await (await load(program(2)))()], [1, 2]);
+  match((await warnings()).join(), /`export` is not cached/);
+});
+
+test("a lookup does not make the object behind a proxy, and finds the code in it", async () => {
+  const program = (n: number) => `const get = (held, name) => held[name] ?? process.abort();
+    const helpers = new Proxy({ price: () => ${n} }, { get }), f = () => helpers.price();`;
+  const run = async (n: number) => (await load(program(n), { options: "key: null" }))();
+  deepEqual([await run(1), await run(2)], [1, 2]);
 });
 
 test("a shared tool keeps a key that is no longer a value", async () => {

@@ -468,6 +468,13 @@ def test_a_refresh_on_a_tape_fails_if_an_inner_tool_cannot_be_examined():
     assert [run("None", "write-only", 4), run("None", "normal", 5)] == ["4", "4"]
 
 
+def test_a_caller_is_forgotten_although_an_inner_tool_cannot_be_examined():
+    source = AROUND_A_PROXY.replace("POLICY", "'normal'").replace("FACTOR", "1")
+    assert python(source.replace("REQUEST", "None")) == "1\n"
+    forgetting = source.replace("REQUEST", "Unbound()") + "print(outer.forget(), outer.forget())"
+    assert python(forgetting).split() == ["1", "True", "False"]
+
+
 def unbound(error):
     class Unbound:
         @property
@@ -520,8 +527,16 @@ class Page:
     def url(self): return request.url
 @evalmesh.tool(pure=True)
 def inner(page): return page.n * 2
-print(evalmesh.tool(pure=True, version=1)(lambda: inner(Page(21)))())"""
-    assert python(source) == "42\n"
+@evalmesh.tool(pure=True, version=1)
+def outer(): return inner(Page(21))
+print(outer())
+request = None
+outer()
+request = Unbound()
+for end_answer in [outer.options(policy="write-only"), outer.forget]:
+    try: end_answer()
+    except evalmesh.Error as error: print("cannot be found" in str(error))"""
+    assert python(source).split() == ["42", "True", "True"]
 
 
 def test_a_tape_does_not_make_an_ignored_proxy():

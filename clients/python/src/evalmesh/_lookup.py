@@ -355,9 +355,11 @@ class Lookup:
         return items
 
     def _check_nested(self) -> None:
-        """A tape takes a tool that cannot be examined for another one, whose entries it keeps."""
-        if why := _nested.unexamined(self.tool):
-            if self._is_refresh() and self._is_taped():
+        """A refresh keeps the answers for other code of an argument, and on a tape those for other
+        definitions of a tool. What cannot be examined would pass for that."""
+        of_argument = _nested.unexamined_argument(self.tool)
+        if why := of_argument or _nested.unexamined_tool(self.tool):
+            if self._is_refresh() and (of_argument or self._is_taped()):
                 raise Error(why)
             warn_once(why)
 
@@ -618,7 +620,7 @@ class Lookup:
             self._parent.pending.doubt = f"it forgets an answer of `{self.tool.name}`"
         self._parent = None
         has_forgotten = await self._forget() | await self._forget_former("replay")
-        if not has_forgotten and (why := _nested.unexamined(self.tool)):
+        if why := _nested.unexamined_argument(self.tool):
             raise Error(why)
         return has_forgotten
 

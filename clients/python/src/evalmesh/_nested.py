@@ -49,21 +49,32 @@ def variable(name: str, tool: Definition, is_taped: bool) -> str | None:
     return to_json(described)
 
 
-def unexamined(tool: Definition) -> str | None:
-    """Why the lookup of a tool cannot find the answers for which it has asked another one."""
+def unexamined_tool(tool: Definition) -> str | None:
+    """Why the lookup of a tool has no definition of one that it has asked."""
     for name in tuple(tool.variables):
-        inner, codes = name.removeprefix(TOOL_PREFIX), []
-        if name.startswith(TOOL_PREFIX):
-            codes = [it.identity.code() for it in _variants.visible(inner, tool.variant)]
-        elif name.startswith(_argument_code.PREFIX):
-            inner, codes = name.partition(" for ")[2], [*_argument_code.codes(name)]
-        if failure := next((it.failure for it in codes if it and it.failure), None):
-            return (
-                f"the answer of `{tool.name}` cannot be found, because its call of `{inner}` uses "
-                f"a value that raises {failure} when examined; call it where that value works, or "
-                f"give `{inner}` a `version`"
-            )
+        if (inner := name.removeprefix(TOOL_PREFIX)) == name:
+            continue
+        for variant in _variants.visible(inner, tool.variant):
+            if (code := variant.identity.code()) and code.failure:
+                return _not_found(tool, inner, code.failure)
     return None
+
+
+def unexamined_argument(tool: Definition) -> str | None:
+    """The same for the code in the arguments that it has passed."""
+    for name in tuple(tool.variables):
+        codes = _argument_code.codes(name) if name.startswith(_argument_code.PREFIX) else []
+        if failure := next((it.failure for it in codes if it.failure), None):
+            return _not_found(tool, name.partition(" for ")[2], failure)
+    return None
+
+
+def _not_found(tool: Definition, inner: str, failure: str) -> str:
+    return (
+        f"the answer of `{tool.name}` cannot be found, because its call of `{inner}` uses a value "
+        f"that raises {failure} when examined; call it where that value works, or give `{inner}` "
+        "a `version`"
+    )
 
 
 def _replays(settings: Mapping[str, object]) -> bool:
