@@ -547,11 +547,18 @@ def test_a_tape_does_not_make_an_ignored_proxy():
     assert ask(1, unbound(RuntimeError)) == 1
 
 
-def test_a_shared_tool_keeps_a_key_that_is_no_longer_a_value():
+@pytest.mark.parametrize("make", [object, lambda: unbound(RuntimeError)])
+def test_a_shared_tool_keeps_a_key_that_is_no_longer_a_value(make):
     config = {"model": "a"}
-    draw = tool(observed=True, identity="kept", version=1, key=config)(lambda: random.random())
+
+    def draw() -> float:
+        return random.random()
+
+    # Each warning is given once.
+    draw.__name__ += make.__name__
+    draw = tool(observed=True, name="kept", identity="kept", version=1, key=config)(draw)
     first = draw()
-    config["client"] = object()
+    config["client"] = make()
     with pytest.warns(UserWarning, match="keeps the value that it was defined with"):
         assert draw() == first
 

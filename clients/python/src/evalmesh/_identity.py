@@ -157,8 +157,8 @@ class Identity:
             return self._keys
         try:
             keys = self._encode_key()
-        except (TypeError, ValueError, RecursionError):
-            if not self.given.keeps_keys:
+        except Exception as error:
+            if not self.given.keeps_keys or isinstance(error, TimeoutError):
                 raise
             keys = []
         if (text := to_json(keys)) == self._keys_text:
