@@ -83,10 +83,14 @@ export function belowTopLevel(scopes: Scope[]): Scope[] {
 export function isCaptured(scope: Scope, scopes: Scope[]): boolean {
   // The outermost function may be the one around a module.
   const inner = scopes.filter((it) => it.description !== "Script").slice(0, -1);
-  // Within that, tsx has another one without a name.
-  const isCommonJs = scopes.every((it) => it.description !== "Module");
-  if (isCommonJs && inner.at(-1)?.description === "Closure") inner.pop();
   return scopes.indexOf(scope) <= inner.findLastIndex((it) => it.description.startsWith("Closure"));
+}
+
+/** Within the function around a CommonJS module, tsx has another one without a name. */
+export function mayBeTopLevel(scope: Scope, scopes: Scope[]): boolean {
+  if (scopes.some((it) => it.description === "Module")) return false;
+  const second = scopes.filter((it) => it.description !== "Script").at(-2);
+  return scope === second && scope.description === "Closure";
 }
 
 /** What tells the scope of a variable from the others of its script. */

@@ -13,7 +13,8 @@ import { inspect, parseArgs, types } from "node:util";
 import { Worker } from "node:worker_threads";
 
 import { SECRET, Texts } from "./constants.js";
-import { type Facts, belowTopLevel, factsOf, isCaptured, scopeOf, usesIn } from "./facts.js";
+import { type Facts, belowTopLevel, factsOf, isCaptured, mayBeTopLevel } from "./facts.js";
+import { scopeOf, usesIn } from "./facts.js";
 import { Globals } from "./globals.js";
 import { Held } from "./held.js";
 import { type Inspector, type Internals, type Scope, UNINITIALIZED, valueIn } from "./inspector.js";
@@ -460,7 +461,8 @@ export class Walk {
     }
     const scope = scopes.find((it) => name in it.object);
     if (!scope) return this.#globals.describe(path, facts);
-    const skipsCaptured = user.skipsCaptured && isCaptured(scope, scopes);
+    const isLocal = isCaptured(scope, scopes) && !mayBeTopLevel(scope, scopes);
+    const skipsCaptured = user.skipsCaptured && isLocal;
     const way = { name, skipsCaptured, scope: scopeOf(name, scopes) };
     const value = valueIn(scope, name);
     // It may get any value before the code reads it.

@@ -11,6 +11,7 @@ import { type Tool, tool } from "evalmesh";
 import { ran, warnings } from "./support.js";
 
 const IMPORT = `import { tool } from "${import.meta.resolve("evalmesh")}";`;
+const PACKAGE = fileURLToPath(import.meta.resolve("evalmesh"));
 let loads = 0;
 
 function write(file: string, text: string): void {
@@ -528,7 +529,7 @@ test("an export that is not initialized yet does not count as undefined", () => 
 test("a key does not stand for the top level of what tsx has compiled", () => {
   const run = (model: string) => {
     const program = `(() => {
-      const { tool } = require(${JSON.stringify(fileURLToPath(import.meta.resolve("evalmesh")))});
+      const { tool } = require(${JSON.stringify(PACKAGE)});
       const MODEL = "${model}";
       tool("compiled", () => MODEL, { pure: true, key: null })().then(console.log);
     })();`;
@@ -536,6 +537,19 @@ test("a key does not stand for the top level of what tsx has compiled", () => {
     return execFileSync(process.execPath, ["compiled.cjs"]).toString();
   };
   deepEqual([run("small"), run("big")], ["small\n", "big\n"]);
+});
+
+test("the settings of a wrapper count in CommonJS, however deep it is", () => {
+  const run = (factor: number) => {
+    const program = `const { tool } = require(${JSON.stringify(PACKAGE)});
+      const [scaled] = [() => 10].map((inner) => (factor) => () => inner() * factor);
+      const made = tool("deep", scaled(${factor}), { pure: true, key: null });
+      const show = async () => process.stdout.write(String(await made()));
+      show();`;
+    write("deep.cjs", program);
+    return execFileSync(process.execPath, ["deep.cjs"]).toString();
+  };
+  deepEqual([run(1), run(2)], ["10", "20"]);
 });
 
 test("a compiled export that is not initialized yet does not count as undefined", async () => {
