@@ -8,6 +8,7 @@ import random
 import sys
 import warnings
 from pathlib import Path
+from typing import Annotated
 
 import pytest
 from support import output, python
@@ -537,6 +538,18 @@ for end_answer in [outer.options(policy="write-only"), outer.forget]:
     try: end_answer()
     except evalmesh.Error as error: print("cannot be found" in str(error))"""
     assert python(source).split() == ["42", "True", "True"]
+
+
+def test_the_annotation_of_a_shared_tool_may_have_a_proxy_that_fails():
+    @dataclasses.dataclass
+    class Page:
+        n: Annotated[int, unbound(AttributeError)]
+
+    @tool(pure=True, identity="annotated", version=1, key=None)
+    def double(page: Page) -> int:
+        return 2 * page.n
+
+    assert double(Page(21)) == 42
 
 
 def test_a_tape_does_not_make_an_ignored_proxy():

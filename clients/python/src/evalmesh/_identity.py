@@ -157,10 +157,12 @@ class Identity:
             return self._keys
         try:
             keys = self._encode_key()
-        except Exception as error:
-            if not self.given.keeps_keys or isinstance(error, TimeoutError):
+        except TimeoutError:  # from the handler of an alarm
+            raise
+        except Exception:
+            if not self.given.keeps_keys:
                 raise
-            keys = []
+            keys = []  # it counts as changed
         if (text := to_json(keys)) == self._keys_text:
             return self._keys
         if self.given.keeps_keys:
@@ -299,8 +301,12 @@ class Identity:
     def numbered_enums(self, hints: list[Any]) -> list[str]:
         """The enums in these annotations whose values depend on the order of their members."""
         walk = Walk(self.home, has_code=False)
-        roots = [(it, Way("", by_content=True, is_quiet=True)) for it in hints]
-        examined(lambda: Code(walk.digest(roots), [], False, walk.bindings, []))
+        try:
+            walk.digest((it, Way("", by_content=True, is_quiet=True)) for it in hints)
+        except TimeoutError:  # from the handler of an alarm
+            raise
+        except Exception:  # noqa: BLE001 (a proxy has raised, and this is only for a warning)
+            return []
         return [it.__name__ for it in walk.enums if _is_numbered(it)]
 
     def _is_outdated(self, cache: Any, digest: str) -> bool:
