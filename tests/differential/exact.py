@@ -3,7 +3,7 @@
 are in the directory `exact`, in one module for each kind of situation.
 
     tests/differential/exact.py [unittest's arguments]    tests $EVALMESH, or the debug build
-    tests/differential/exact.py --share 1/2               only the first half of them
+    tests/differential/exact.py --share 1/2               the first of two runs that share them
 
 Needs root, x86-64, make, cc, c++, clang, ctest, cargo, cargo-nextest, meson, go, gzip, socat
 and util-linux.
