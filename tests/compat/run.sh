@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks that $EVALMESH, or target/debug/evalmesh, and the clients keep what releases offered:
-# the facts of facts.txt, and the data directories in data/. Needs Node.js, and network namespaces.
+# the facts of facts.txt, and the data directories in data/. Needs a binary with all features,
+# Node.js, and network namespaces.
 #
 # api/run.sh checks the Rust API, main.rs what only the library can read, and
 # `tests/release.sh fleet` the work with nodes of releases.

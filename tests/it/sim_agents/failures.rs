@@ -157,5 +157,6 @@ fn the_printed_line_replays_a_failure_and_can_draw_it() {
         assert!(page.contains(part), "{part}");
     }
     assert!(run(&[("EVALMESH_SIM_SEED", "x")]).contains("EVALMESH_SIM_SEED is `x`"));
+    assert!(run(&[("EVALMESH_SIM_FAULTS", "x")]).contains("EVALMESH_SIM_FAULTS is `x`"));
     assert!(run(&[("EVALMESH_SIM_SEEDS", "x")]).contains("EVALMESH_SIM_SEEDS is `x`"));
 }
