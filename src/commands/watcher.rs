@@ -173,7 +173,7 @@ pub(super) struct Watcher<'a> {
     /// These contents, at the time of the rename.
     moved_entries: FastSet<PathBuf>,
     /// The units whose work is in each file that the command made from scratch.
-    writers: HashMap<PathBuf, Vec<UnitId>>,
+    writers: FastMap<PathBuf, Vec<UnitId>>,
     /// Who the paths belonged to before it first changed their attributes.
     former_owners: HashMap<PathBuf, Option<Owner>>,
     /// The files that it gave a time.
@@ -184,7 +184,7 @@ pub(super) struct Watcher<'a> {
     /// The files of `bookkeeping` that it has looked at.
     bookkeeping: BTreeSet<PathBuf>,
     /// The paths in tool caches that it accessed or changed for more than a check.
-    needed_cache_files: HashSet<PathBuf>,
+    needed_cache_files: FastSet<PathBuf>,
     /// The existing files that a build tool may have taken for up to date.
     derived: BTreeMap<PathBuf, Derived>,
     /// Bytecode that was used, and that may have been made from other text than its source has.
@@ -345,12 +345,12 @@ impl<'a> Watcher<'a> {
             writes: None,
             moved_dirs: HashSet::new(),
             moved_entries: FastSet::default(),
-            writers: HashMap::new(),
+            writers: FastMap::default(),
             former_owners: HashMap::new(),
             dated: HashSet::new(),
             cache_files: BTreeSet::new(),
             bookkeeping: BTreeSet::new(),
-            needed_cache_files: HashSet::new(),
+            needed_cache_files: FastSet::default(),
             derived: BTreeMap::new(),
             doubted_bytecode: None,
             warnings: Warnings::default(),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
+use std::io::{self, Read};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -11,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::compact::SortCompact;
 use crate::memo::state::BaseDirs;
+
+/// So many bytes of a large file are read at once.
+const CHUNK_BYTES: u64 = 64 * 1024;
 
 /// A directory whose path differs between checkouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -76,6 +80,27 @@ pub(crate) fn named_in(text: &[u8], dirs: &BaseDirs) -> BTreeSet<Location> {
         named.extend(location.or(is_embedded.then_some(Location::Workspace)));
     }
     named
+}
+
+/// The same for a file that may be large. It is searched in pieces that begin with a NUL, which is
+/// in no path, and beyond which no rule of [`split`] looks.
+pub(crate) fn named_in_file(
+    mut file: impl Read,
+    dirs: &BaseDirs,
+) -> io::Result<BTreeSet<Location>> {
+    let (mut named, mut unsearched) = (BTreeSet::new(), Vec::new());
+    while named.len() < Location::ALL.len() {
+        let known = unsearched.len();
+        if (&mut file).take(CHUNK_BYTES).read_to_end(&mut unsearched)? == 0 {
+            named.extend(named_in(&unsearched, dirs));
+            break;
+        }
+        if let Some(nul) = memchr::memrchr(0, &unsearched[known..]) {
+            named.extend(named_in(&unsearched[..known + nul], dirs));
+            unsearched.drain(..known + nul);
+        }
+    }
+    Ok(named)
 }
 
 /// Whether a text in the directory `dir` spells the workspace in a way that a tool expands by
@@ -292,6 +317,28 @@ fn is_name_byte(byte: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_names_the_same_as_its_text_wherever_a_chunk_ends() {
+        use Location::{Home, Workspace};
+        let dirs = BaseDirs { workspace: "/me/app".into(), home: Some("/me".into()) };
+        let chunk = usize::try_from(CHUNK_BYTES).unwrap();
+        for (text, expected) in [
+            ("\0/me/app/a.rs\0", &[Workspace][..]),
+            ("\0/me/app", &[Workspace]),
+            ("\0cc/me/app\0", &[Workspace]),
+            ("\0/me/apple\0", &[Home]),
+            ("\0src/me\0/menu", &[]),
+            ("\0/me/app\0/me/.cargo", &[Workspace, Home]),
+        ] {
+            for (filler, cut) in [0, b' '].into_iter().flat_map(|it| (0..20).map(move |n| (it, n)))
+            {
+                let file = [&vec![filler; chunk - cut], text.as_bytes()].concat();
+                let named = named_in_file(&file[..], &dirs).unwrap();
+                assert_eq!(Vec::from_iter(named), expected, "{text:?}, {filler}, {cut}");
+            }
+        }
+    }
 
     #[test]
     fn other_spellings_of_the_workspace_are_found() {

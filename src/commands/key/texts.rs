@@ -9,7 +9,7 @@ use crate::commands::reasons::unrecordable::{MAX_WRITTEN_BYTES, Unrecordable};
 /// Larger input files are not searched, unless they are executable.
 pub(crate) const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
 /// A file with at most [`MAX_STRAY_NULS`] among so many bytes is text.
-const HEAD_BYTES: u64 = 1024;
+const HEAD_BYTES: usize = 1024;
 /// Compilers skip them in a source.
 const MAX_STRAY_NULS: usize = 4;
 
@@ -34,8 +34,9 @@ impl FormerTexts {
 
 /// The content of a regular file, unless that is binary.
 pub(crate) fn read_text(path: &Path) -> Option<Vec<u8>> {
-    let (mut file, mut text) = (File::open(path).ok()?, Vec::new());
-    (&mut file).take(HEAD_BYTES).read_to_end(&mut text).ok()?;
+    // Without the capacity, the head would take six reads.
+    let (mut file, mut text) = (File::open(path).ok()?, Vec::with_capacity(HEAD_BYTES));
+    (&mut file).take(HEAD_BYTES as u64).read_to_end(&mut text).ok()?;
     // An archive begins with a table in text.
     if memchr::memchr_iter(0, &text).count() > MAX_STRAY_NULS || text.starts_with(b"!<arch>") {
         return None;

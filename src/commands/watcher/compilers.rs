@@ -5,6 +5,7 @@
 //! A whole command and its parts judge by this same code, so neither is looser than the other.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use memchr::memmem;
@@ -104,11 +105,13 @@ impl<'a> Compilers<'a> {
     pub(super) fn on_read_by_other(&mut self, path: &Path, dirs: &BaseDirs) {
         for calls in &mut self.0 {
             let may_have_path = !calls.given.absolute.is_subset(&calls.given.recorded);
-            if may_have_path && calls.written.remove(path) && path.is_file() {
-                let bytes = std::fs::read(path).unwrap_or_default();
-                if !calls.rule.is_dependency_file(path) {
-                    calls.literal.extend(locations::named_in(&bytes, dirs));
-                }
+            if may_have_path
+                && calls.written.remove(path)
+                && path.is_file()
+                && !calls.rule.is_dependency_file(path)
+            {
+                let named = File::open(path).and_then(|file| locations::named_in_file(file, dirs));
+                calls.literal.extend(named.unwrap_or_else(|_| BTreeSet::from_iter(Location::ALL)));
             }
         }
     }
