@@ -1,6 +1,7 @@
 //! System calls for which no library has a safe interface.
 //!
-//! All other `unsafe` code is where foreign programs run: in the evaluators, and in `observe`.
+//! Other `unsafe` code is where foreign programs run, in the evaluators and in `observe`, and where
+//! the binary sets up its allocator.
 
 #![expect(unsafe_code, reason = "these system calls have no safe interface")]
 
@@ -25,34 +26,6 @@ pub(crate) fn start_writeback(file: &File, offset: u64, len: u64) {
 /// Does nothing: this system has no such call.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn start_writeback(_: &File, _: u64, _: u64) {}
-
-/// Gives the start of the heap ordinary pages. Call it before anything is allocated.
-///
-/// mimalloc asks for huge pages, which pays in a large heap. But the kernel clears 2 MB for the
-/// first byte that is used in each, which takes a fifth of a cache hit.
-#[cfg(all(target_os = "linux", feature = "cli"))]
-pub(crate) fn start_heap_with_small_pages() {
-    use mimalloc as _; // links the function
-    use rustix::process::{Resource, getrlimit};
-
-    /// The smallest size that mimalloc accepts. Most commands need no more.
-    const BYTES: usize = 32 << 20;
-
-    unsafe extern "C" {
-        fn mi_reserve_os_memory(size: usize, commit: bool, allow_large: bool) -> libc::c_int;
-    }
-    // The reservation would count against such a limit, and might leave no room for stacks.
-    if [Resource::Data, Resource::As].into_iter().any(|it| getrlimit(it).current.is_some()) {
-        return;
-    }
-    // SAFETY: the declaration is that of mimalloc.h, and no memory is passed. If the call fails,
-    // mimalloc reserves memory as usual.
-    unsafe { mi_reserve_os_memory(BYTES, true, false) };
-}
-
-/// Does nothing: mimalloc asks only Linux for huge pages.
-#[cfg(all(not(target_os = "linux"), feature = "cli"))]
-pub(crate) fn start_heap_with_small_pages() {}
 
 /// Makes the process end before the destructors of its libraries run. Rust's standard output is
 /// flushed by then. mimalloc's destructor would return the heap to the kernel piece by piece, which

@@ -8,7 +8,6 @@ use crate::node::COMMIT;
 /// As [`main`](super::main), for the `evalmesh` binary, which knows its commit.
 #[doc(hidden)]
 pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
-    crate::sys::start_heap_with_small_pages();
     if let Some(commit) = commit {
         COMMIT.get_or_init(|| commit.to_owned());
     }

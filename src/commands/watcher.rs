@@ -44,8 +44,9 @@ mod warnings;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -424,14 +425,18 @@ impl<'a> Watcher<'a> {
 
     /// Whether the command has changed or made what is at this path.
     pub(super) fn is_changed(&self, path: &Path) -> bool {
-        self.was_absent.contains_key(path) || self.is_new(path)
+        self.is_new(path) || self.was_absent.contains_key(path)
     }
 
     /// Whether the command created this path or one of its ancestors.
     fn is_new(&self, path: &Path) -> bool {
-        let was_absent = |dir| self.was_absent.get(dir) == Some(&true);
-        let mut names = path.as_os_str().as_encoded_bytes().rsplit(|byte| *byte == b'/');
-        names.any(|name| self.new_names.contains(name)) && path.ancestors().any(was_absent)
+        let (bytes, mut start) = (path.as_os_str().as_bytes(), 0);
+        // From the root down, since most new paths lie deep within one new directory.
+        bytes.split(|byte| *byte == b'/').any(|name| {
+            let ancestor = Path::new(OsStr::from_bytes(&bytes[..start + name.len()]));
+            start += name.len() + 1;
+            self.new_names.contains(name) && self.was_absent.get(ancestor) == Some(&true)
+        })
     }
 
     fn kind(&mut self, path: &Path) -> PathKind {

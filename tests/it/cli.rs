@@ -558,3 +558,27 @@ fn the_help_of_run_tells_options_of_commands_from_those_of_programs() {
         assert!(options.iter().all(|option| part.contains(option)), "{part}");
     }
 }
+
+/// The binary depends on when mimalloc reserves memory and on how it reads its options.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_small_heap_has_no_huge_pages_but_commands_may_have_them() {
+    use std::io::Read;
+
+    if !rustix::process::geteuid().is_root() {
+        return crate::support::skip("only root can read the memory map of evalmesh");
+    }
+    let mut command = crate::support::evalmesh();
+    let mut process = command.args(["completions", "bash"]).stdout(Stdio::piped()).spawn().unwrap();
+    // The rest of the script does not fit into the pipe, so the process stays.
+    process.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    let read = |pid: u32, name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap();
+    let (mappings, status) = (read(process.id(), "smaps"), read(process.id(), "status"));
+    process.kill().unwrap();
+    process.wait().unwrap();
+
+    let flags: Vec<_> = mappings.lines().filter(|line| line.starts_with("VmFlags:")).collect();
+    assert!(!flags.is_empty() && !flags.iter().any(|it| it.contains(" hg")), "{mappings}");
+    let setting = |status: &str| status.lines().find(|it| it.starts_with("THP_")).map(String::from);
+    assert_eq!(setting(&status), setting(&read(std::process::id(), "status")));
+}

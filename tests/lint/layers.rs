@@ -31,11 +31,13 @@ const VALUES: &[&str] = &[
     "verified",
 ];
 
-/// The files with `unsafe`: those that run or confine foreign programs, and one for system calls.
+/// The files with `unsafe`: those that run or confine foreign programs, one for system calls, and
+/// the binary's, for its allocator.
 const WITH_UNSAFE: &[&str] = &[
     "src/evaluator/gpu/device/pipeline_cache.rs",
     "src/evaluator/subprocess/confine.rs",
     "src/evaluator/wasm/native_code.rs",
+    "src/main.rs",
     "src/observe/linux/sys.rs",
     "src/sys.rs",
 ];
