@@ -577,8 +577,12 @@ fn a_small_heap_has_no_huge_pages_but_commands_may_have_them() {
     process.kill().unwrap();
     process.wait().unwrap();
 
-    let flags: Vec<_> = mappings.lines().filter(|line| line.starts_with("VmFlags:")).collect();
-    assert!(!flags.is_empty() && !flags.iter().any(|it| it.contains(" hg")), "{mappings}");
+    // mimalloc's map of pages is smaller than the heap, and may have them if it is aligned.
+    let field = |name| mappings.lines().filter_map(move |line| line.strip_prefix(name));
+    let is_heap =
+        |size: &str| size.trim_matches([' ', 'k', 'B']).parse::<u64>().unwrap() >= 32 << 10;
+    let heaps: Vec<_> = field("Size:").zip(field("VmFlags:")).filter(|it| is_heap(it.0)).collect();
+    assert!(!heaps.is_empty() && !heaps.iter().any(|it| it.1.contains(" hg")), "{heaps:?}");
     let setting = |status: &str| status.lines().find(|it| it.starts_with("THP_")).map(String::from);
     assert_eq!(setting(&status), setting(&read(std::process::id(), "status")));
 }
