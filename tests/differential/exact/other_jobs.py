@@ -55,6 +55,8 @@ std::fs::read_to_string(copy).unwrap() }}""")
 std::fs::write({OUT_DIR}.join("mode"), "good").unwrap() }} }}\n""",
         }, '[dependencies]\ndep.path = "dep"\n')
         self.checkout(files)
+        # cargo may run the two scripts at the same time.
+        self.passes("cargo build -q --package dep --features extra")
         self.passes("cargo build -q --features dep/extra")
         self.assert_not_shared(files)
 
