@@ -163,6 +163,26 @@ class Recordings(Case):
         self.assertEqual([it.cache for it in replies], ["miss", "miss", "miss", "hit"])
         self.assertEqual(replies[3].body, replies[2].body)
 
+    def test_a_stream_without_done_needs_its_usage_and_the_choice_of_each_prompt(self) -> None:
+        one, other = delta("a", 0, "stop"), delta("b", 1, "stop")
+        usage = {"choices": [], "usage": {"completion_tokens": 1}}
+        proxy = self.standing("--file", self.tape)
+        for fields, path, rest in [
+            ({"stream_options": {"include_usage": True}}, CHAT, [usage]),
+            ({"prompt": ["x", "y"]}, "/completions", [other]),
+        ]:
+            self.upstream.script = [streamed(one), streamed(one, *rest)]
+            replies = [proxy.post(ask(stream=True, **fields), path) for _ in range(3)]
+            self.assertEqual([it.cache for it in replies], ["miss", "miss", "hit"], fields)
+        self.upstream.script = [streamed(one)]
+        replies = [proxy.post(ask(stream=True, prompt=[7, 8]), "/completions") for _ in range(2)]
+        self.assertEqual([it.cache for it in replies], ["miss", "hit"])
+
+    def test_an_answer_that_the_server_has_aborted_is_not_recorded(self) -> None:
+        proxy = self.standing("--file", self.tape)
+        self.upstream.script = [whole(delta("a", 0, reason)) for reason in ["abort", "stop"]]
+        self.assertEqual([proxy.post(ask()).cache for _ in range(3)], ["miss", "miss", "hit"])
+
     def test_a_response_repeats_its_own_request_and_the_tape_has_no_secret(self) -> None:
         def echo(handler: Handler, body: bytes) -> None:
             response = {**json.loads(body), "output": []}

@@ -8,8 +8,11 @@ use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::key::Endpoint;
+use super::key::{Endpoint, Wanted};
 use crate::node::redaction::Joined;
+
+/// The values of `finish_reason` with which a server says that it has given up.
+const BROKEN_OFF: [&str; 3] = ["abort", "error", "insufficient_system_resource"];
 
 /// The tokens of a call, as its response reports them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -88,7 +91,8 @@ fn is_blocked(json: &Value) -> bool {
 
 fn is_error(json: &Value) -> bool {
     let choices = json["choices"].as_array().map_or(&[][..], Vec::as_slice);
-    !json["error"].is_null() || choices.iter().any(|choice| choice["finish_reason"] == "error")
+    let mut reasons = choices.iter().filter_map(|choice| choice["finish_reason"].as_str());
+    !json["error"].is_null() || reasons.any(|reason| BROKEN_OFF.contains(&reason))
 }
 
 /// What an event means for its stream.
@@ -107,6 +111,7 @@ pub(super) struct Progress {
     pub(super) texts: Joined,
     /// Whether each choice has finished, by its index.
     choices: BTreeMap<u64, bool>,
+    has_usage: bool,
     is_blocked: bool,
 }
 
@@ -132,6 +137,7 @@ impl Progress {
         };
         self.tokens.update(&json);
         self.texts.push(&json);
+        self.has_usage |= json["usage"].is_object();
         self.is_blocked |= is_blocked(&json);
         for (list, reason) in [("choices", "finish_reason"), ("candidates", "finishReason")] {
             for choice in json[list].as_array().into_iter().flatten() {
@@ -153,9 +159,10 @@ impl Progress {
 
     /// Whether a stream that ends here is complete without a last event. Gemini has none, and some
     /// servers leave out `[DONE]`.
-    pub(super) fn has_finished(&self, wanted_choices: u64) -> bool {
-        let has_all = self.choices.len() as u64 >= wanted_choices.max(1);
-        self.is_blocked || has_all && self.choices.values().all(|has_finished| *has_finished)
+    pub(super) fn has_finished(&self, wanted: Wanted) -> bool {
+        let has_choices = self.choices.len() as u64 >= wanted.choices.max(1)
+            && self.choices.values().all(|has_finished| *has_finished);
+        self.is_blocked || has_choices && (self.has_usage || !wanted.usage)
     }
 }
 

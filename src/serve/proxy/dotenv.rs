@@ -81,8 +81,18 @@ impl Dotenv {
         match found.iter().copied().chain(below).find(|other| other.value != first.value) {
             Some(other) => Found::Unclear(&other.file),
             None if !is_usual(first) || first.value.contains('$') => Found::Unclear(&first.file),
+            None if self.is_above_repository(&first.file) => Found::Unclear(&first.file),
             None => Found::One(first),
         }
+    }
+
+    /// Some loaders search that far, but such a file is as likely to be that of other projects.
+    fn is_above_repository(&self, file: &Path) -> bool {
+        let Some(top) = file.parent() else { return false };
+        let leaves_repository = |start: &PathBuf| {
+            start.ancestors().take_while(|dir| *dir != top).any(|dir| dir.join(".git").exists())
+        };
+        self.dirs.iter().filter(|start| start.starts_with(top)).all(leaves_repository)
     }
 }
 
@@ -132,6 +142,20 @@ fn parse(line: &str) -> Option<(&str, &str)> {
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_above_the_repository_may_not_be_meant() {
+        let top = tempfile::tempdir().unwrap();
+        let (app, source) = (top.path().join("app"), top.path().join("app/src"));
+        fs::create_dir_all(&source).unwrap();
+        fs::write(top.path().join(".env"), "A=above\nB=above").unwrap();
+        fs::write(app.join(".env"), "B=own").unwrap();
+        let dotenv = Dotenv::read(&[source], &[], &[]);
+        assert!(matches!(dotenv.find("A"), Found::One(_)));
+        fs::create_dir(app.join(".git")).unwrap();
+        assert!(matches!(dotenv.find("A"), Found::Unclear(_)));
+        assert!(matches!(dotenv.find("B"), Found::One(it) if it.value == "own"));
+    }
 
     #[test]
     fn a_pipe_is_noted_and_an_escaped_quote_ends_no_value() {

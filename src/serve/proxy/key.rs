@@ -156,11 +156,28 @@ impl Key {
         word(self.request["body"]["model"].as_str().or(in_path).unwrap_or("unknown"))
     }
 
-    /// How many alternative answers the request asks for.
-    pub(super) fn choices(&self) -> u64 {
+    pub(super) fn wanted(&self) -> Wanted {
         let body = &self.request["body"];
-        body["n"].as_u64().or(body["generationConfig"]["candidateCount"].as_u64()).unwrap_or(1)
+        let for_each = body["n"].as_u64().or(body["generationConfig"]["candidateCount"].as_u64());
+        let prompts = match body["prompt"].as_array().map(Vec::as_slice) {
+            // A list of numbers is the tokens of one prompt.
+            Some([Value::Number(_), ..]) | None => 1,
+            Some(prompts) => prompts.len() as u64,
+        };
+        Wanted {
+            choices: for_each.unwrap_or(1).saturating_mul(prompts),
+            usage: body["stream_options"]["include_usage"] == true,
+        }
     }
+}
+
+/// What a request expects in its stream.
+#[derive(Clone, Copy)]
+pub(super) struct Wanted {
+    /// How many alternative answers, for all of its prompts together.
+    pub(super) choices: u64,
+    /// Whether the counts of tokens, which may follow the last choice.
+    pub(super) usage: bool,
 }
 
 /// The start of a text, with only the characters that names of models and fields have.

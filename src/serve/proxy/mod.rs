@@ -203,9 +203,9 @@ impl Proxy {
         drop(turn);
         let host = run.host_for(&head.headers).await?;
         let echo = (endpoint == Endpoint::Responses).then(|| Arc::new(Echo::of(&body)));
-        let (timeout, choices) = (session.timeout, key.choices());
+        let (timeout, wanted) = (session.timeout, key.wanted());
         let outgoing =
-            Outgoing { endpoint, head, body, timeout, credentials, choices, is_taped, echo };
+            Outgoing { endpoint, head, body, timeout, credentials, wanted, is_taped, echo };
         answer::answer(host, self.tally.clone(), key, sample, outgoing, caller).await
     }
 

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::completion::{self, Meaning, Progress, Splitter, Tokens};
 use super::context;
 use super::echo::Echo;
-use super::key::{self, Endpoint};
+use super::key::{self, Endpoint, Wanted};
 use super::refusal::Refusal;
 use super::upstream::{self, Download, Upload};
 use crate::client::Redaction;
@@ -75,8 +75,7 @@ pub(super) struct Outgoing {
     pub(super) timeout: Duration,
     /// A response that repeats one of them is not recorded.
     pub(super) credentials: Vec<String>,
-    /// How many alternative answers it asks for.
-    pub(super) choices: u64,
+    pub(super) wanted: Wanted,
     pub(super) is_taped: bool,
     pub(super) echo: Option<Arc<Echo>>,
 }
@@ -92,14 +91,14 @@ pub(super) async fn record(
     own: oneshot::Sender<Own>,
     report: impl FnOnce(Option<Tokens>, Option<&NotTaped>),
 ) -> Result<Recorded, Unrecorded> {
-    let Outgoing { endpoint, head, body, timeout, credentials, choices, is_taped, echo } = outgoing;
+    let Outgoing { endpoint, head, body, timeout, credentials, wanted, is_taped, echo } = outgoing;
     let echo = echo.filter(|_| is_taped);
     let mut recorder = Recorder {
         endpoint,
         request: body.clone(),
         credentials,
         token_provider: has_token_provider(&head),
-        choices,
+        wanted,
         echo,
         progress: Progress::default(),
     };
@@ -166,7 +165,7 @@ struct Recorder {
     request: Bytes,
     credentials: Vec<String>,
     token_provider: bool,
-    choices: u64,
+    wanted: Wanted,
     /// Set if the repeated fields of the request are to be checked for secrets.
     echo: Option<Arc<Echo>>,
     progress: Progress,
@@ -253,7 +252,7 @@ impl Recorder {
         let text = self.recordable(event)?;
         match self.progress.read(self.endpoint, &text) {
             Meaning::Last => {}
-            Meaning::More if text.is_empty() && self.progress.has_finished(self.choices) => {}
+            Meaning::More if text.is_empty() && self.progress.has_finished(self.wanted) => {}
             Meaning::More if !text.is_empty() => {
                 return if emit(call, &text) {
                     Ok(None)
