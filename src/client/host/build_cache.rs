@@ -3,6 +3,8 @@
 use super::Host;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
+use crate::node::control::calls;
+use crate::request::Accept;
 
 impl Host {
     /// As `Node::supersede`. The node of another process does a whole `forget` instead.
@@ -23,6 +25,10 @@ impl Host {
         let Some(cassette) = self.connection().local().map(|node| node.cassette().clone()) else {
             return Ok(self.record_of(id).await?.is_some());
         };
+        // The bytes outlast the membership of their producer, but no lookup returns them then.
+        if self.call(calls::accepted_record(id, Some(Accept::Members))).await?.is_none() {
+            return Ok(false);
+        }
         // The caller relies on it from now on, as after a hit.
         #[cfg(feature = "bucket")]
         if let Some(bucket) = self.connection().local().and_then(crate::node::Node::bucket) {

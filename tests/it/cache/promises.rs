@@ -45,6 +45,25 @@ fn a_value_whose_holder_has_stopped_is_a_miss_and_can_be_replaced() {
 }
 
 #[test]
+fn a_large_value_of_an_expelled_member_is_a_miss_and_can_be_stored_again() {
+    let folder = Folder::new();
+    let [(a, first), (b, second)] = pair(&folder, &[]);
+    let (theirs, ours, value) = ("/v8/artifacts/theirs", "/v8/artifacts/ours", bytes(1, LARGE));
+    assert_eq!(second.put(theirs, &value), 200);
+    wait_for("A to fetch it", || first.get(theirs).status == 200);
+    // This refers to the chunks of B.
+    assert_eq!(first.put(ours, &value), 200);
+    assert!(evalmesh(&["peers", "expel", "--data", &a.data, &b.line("node")]).status.success());
+    for path in [theirs, ours] {
+        assert_eq!([first.ask("HEAD", path, "").status, first.get(path).status], [404, 404]);
+    }
+    for path in [theirs, ours] {
+        assert_eq!(first.put(path, &value), 200);
+        assert!(first.get(path).body == value, "{path}");
+    }
+}
+
+#[test]
 fn a_value_that_its_holder_has_evicted_is_a_miss_and_can_be_replaced() {
     let folder = Folder::new();
     // What is evicted from the disk could still be served from memory.
