@@ -163,6 +163,17 @@ impl Cassette {
         }
     }
 
+    /// Whether a lookup would find a reply with this payload. A large one is not read.
+    #[cfg(feature = "build-cache")]
+    pub(crate) fn has_payload(
+        &self,
+        id: ContentId,
+        digest: crate::id::Digest,
+    ) -> Result<bool, CassetteError> {
+        let refers_to_it = |record: &Record| record.blobs().any(|blob| blob.digest == digest);
+        Ok(matches!(self.lookup_with(id, 0, 0, refers_to_it)?, Lookup::Hit(_)))
+    }
+
     /// Counts a hit and returns it.
     fn count_hit(&self, found: Arc<CachedReply>, tier: Tier) -> FoundReply {
         let Counters { ram_hits, disk_hits, .. } = &self.inner.counters;

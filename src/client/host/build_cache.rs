@@ -3,8 +3,6 @@
 use super::Host;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
-use crate::node::control::calls;
-use crate::request::Accept;
 
 impl Host {
     /// As `Node::supersede`. The node of another process does a whole `forget` instead.
@@ -16,7 +14,7 @@ impl Host {
     }
 
     /// Whether the node has the bytes of an output of the answer to `id`. Eviction may have deleted
-    /// them and kept the record.
+    /// them and kept the record, and their producer may have left the fleet.
     pub(crate) async fn has_output(
         &self,
         id: ContentId,
@@ -25,17 +23,13 @@ impl Host {
         let Some(cassette) = self.connection().local().map(|node| node.cassette().clone()) else {
             return Ok(self.record_of(id).await?.is_some());
         };
-        // The bytes outlast the membership of their producer, but no lookup returns them then.
-        if self.call(calls::accepted_record(id, Some(Accept::Members))).await?.is_none() {
-            return Ok(false);
-        }
         // The caller relies on it from now on, as after a hit.
         #[cfg(feature = "bucket")]
         if let Some(bucket) = self.connection().local().and_then(crate::node::Node::bucket) {
             bucket.offer_one(id, false);
         }
-        let read = self.blocking(move || cassette.payload_range(id, digest, 0, 1)).await?;
-        Ok(read.map_err(|error| EvalError::Ledger(error.to_string()))?.is_some())
+        let found = self.blocking(move || cassette.has_payload(id, digest)).await?;
+        found.map_err(|error| EvalError::Ledger(error.to_string()))
     }
 
     /// The disk budget of the node, if it has one and runs in this process.
