@@ -69,11 +69,12 @@ impl Lists {
     /// `is_likely`, only the peers that have announced an index are asked.
     pub(crate) async fn summaries(
         &self,
+        labels: &[Option<Label>],
         of_failures: bool,
         is_likely: bool,
     ) -> Result<Vec<Vec<Summary>>, EvalError> {
         let mut indexes = Vec::new();
-        for label in self.labels().await? {
+        for &label in labels {
             // Most keys have only the first index. The others must not cost a round trip.
             let is_announced = !is_likely || !indexes.is_empty();
             indexes
@@ -82,8 +83,9 @@ impl Lists {
         Ok(indexes)
     }
 
-    /// The labels that have an index, first that which this node writes.
-    async fn labels(&self) -> Result<Vec<Option<Label>>, EvalError> {
+    /// The labels that have an index, first that which this node writes. They are the same for
+    /// all keys.
+    pub(crate) async fn labels(&self) -> Result<Vec<Option<Label>>, EvalError> {
         Ok(self.host.call_if_known(calls::usable_labels()).await?.unwrap_or_else(|| vec![None]))
     }
 

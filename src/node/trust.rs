@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::records::ledger_error;
 use super::time_file::TimeFile;
 use super::{FleetError, Node};
-use crate::cassette::Lookup;
 use crate::cassette::refutations::{Disagreement, Findings, Refutations, Statements};
 pub(crate) use crate::cassette::used_answers::PartAnswer;
+use crate::cassette::{FoundReply, Lookup};
 use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
@@ -197,8 +197,8 @@ impl Node {
                 TrustResponse::Record(record.map(Box::new))
             }
             TrustCall::BriefRecord(id, accept) => {
-                let record = self.accepted_record(id, or_default(accept)).await?;
-                TrustResponse::Record(record.map(|it| Box::new(Record { trace: None, ..it })))
+                let found = self.accepted_reply(id, or_default(accept)).await?;
+                TrustResponse::Record(found.map(|it| Box::new(it.record().without_trace())))
             }
             TrustCall::AcceptedTime(id, accept) => {
                 TrustResponse::Time(self.accepted_time(id, or_default(accept)).await?)
@@ -296,13 +296,13 @@ impl Node {
         id: ContentId,
         accept: Accept,
     ) -> Result<Option<AnswerTime>, EvalError> {
-        let mut record = self.accepted_record(id, accept.clone()).await?;
-        if record.is_none() {
+        let mut found = self.accepted_reply(id, accept.clone()).await?;
+        if found.is_none() {
             self.inner.unwritten.until_written().await;
-            record = self.accepted_record(id, accept).await?;
+            found = self.accepted_reply(id, accept).await?;
         }
-        let Some(record) = record else { return Ok(None) };
-        let made_at = self.date_by_own_clock(&record).await;
+        let Some(record) = found.as_ref().map(FoundReply::record) else { return Ok(None) };
+        let made_at = self.date_by_own_clock(record).await;
         Ok(Some(AnswerTime { answer: record.answer(), made_at }))
     }
 
@@ -312,6 +312,15 @@ impl Node {
         id: ContentId,
         accept: Accept,
     ) -> Result<Option<Record>, EvalError> {
+        Ok(self.accepted_reply(id, accept).await?.map(|found| found.record().clone()))
+    }
+
+    /// The same without a copy of the record, whose trace may name thousands of files.
+    async fn accepted_reply(
+        &self,
+        id: ContentId,
+        accept: Accept,
+    ) -> Result<Option<FoundReply>, EvalError> {
         let (cassette, me) = (self.cassette().clone(), self.id());
         self.run_blocking(move || {
             let mut found = cassette.lookup_filtered(id, |it| it.is_accepted(me, &accept));
@@ -319,7 +328,7 @@ impl Node {
                 found = cassette.lookup(id);
             }
             Ok(match found.map_err(ledger_error)? {
-                Lookup::Hit(held) => Some(held.record().clone()),
+                Lookup::Hit(held) => Some(held),
                 Lookup::Miss(_) => None,
             })
         })

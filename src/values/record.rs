@@ -238,6 +238,20 @@ impl Record {
             || accept.lists_label(self.label())
     }
 
+    #[cfg(feature = "node")]
+    pub(crate) fn without_trace(&self) -> Self {
+        Self {
+            kind: self.kind.clone(),
+            class: self.class.clone(),
+            files: self.files.clone(),
+            host: self.host.clone(),
+            evaluator: self.evaluator.clone(),
+            trace: None,
+            upstream: self.upstream.clone(),
+            ..*self
+        }
+    }
+
     /// Whether it is a tool's result whose nested answers each lookup checks with its own filter.
     pub(crate) fn lists_nested_answers(&self) -> bool {
         self.files.iter().any(|file| file.path.as_str() == NESTED_ANSWERS)

@@ -349,15 +349,14 @@ async fn conclude(
     verbosity: Verbosity,
 ) -> Result<u8, Failure> {
     let is_verbose = verbosity > Verbosity::Quiet;
-    if is_verbose {
-        super::bucket::warn_of_problem(host).await;
-    }
-    let record = match outcome.provenance {
-        Provenance::Replayed { id, .. } if is_verbose => {
-            host.brief_record_of(id).await.ok().flatten()
-        }
-        _ => None,
+    let replayed = async {
+        let Provenance::Replayed { id, .. } = outcome.provenance else { return None };
+        host.brief_record_of(id).await.ok().flatten()
     };
+    let mut record = None;
+    if is_verbose {
+        ((), record) = tokio::join!(biased; super::bucket::warn_of_problem(host), replayed);
+    }
     let names = record.as_ref().map(|_| Names::saved(data_dir));
     let is_unobserved =
         matches!(outcome.provenance, Provenance::Ran(Err(Unrecordable::Obstacle(_))));

@@ -15,6 +15,7 @@ mod outputs;
 mod passes;
 mod piped;
 mod replace;
+mod trace;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::path::PathBuf;
@@ -43,14 +44,13 @@ use crate::compact::CollectMap;
 use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
-use crate::limits::MAX_RECORD;
 use crate::memo::entry::{self, Entry, Key};
 use crate::memo::lists::Lists;
 use crate::memo::refuted::{Refuted, Start, UsedPart};
 use crate::memo::state::BaseDirs;
 use crate::node::ArgumentCopies;
 use crate::node::trust::PartAnswer;
-use crate::record::{Evaluated, Record, Root, RootKind, Trace};
+use crate::record::{Evaluated, Record};
 use crate::reply::{Reply, Status};
 
 /// The kind of the records of answers.
@@ -61,8 +61,6 @@ const NEWEST_KIND: &str = "command-newest";
 const MAX_LISTS_TRIED: usize = 16;
 /// How many files describe a list.
 const WITNESS_COUNT: usize = 4;
-/// The approximate encoded size of a [`Root`], excluding its name.
-const ROOT_OVERHEAD_BYTES: usize = 40;
 
 /// Which of the two keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -209,10 +207,13 @@ impl<'a> Cache<'a> {
     async fn queue_lists(&mut self, of_failures: bool) -> Result<(), EvalError> {
         self.lacks_lists_of_failures = !of_failures && !self.question.is_compiler();
         let in_folder = self.question.part.is_none().then_some(Scope::Folder);
+        let labels = self.lists(Scope::Shared).labels().await?;
         for scope in [Scope::Shared].into_iter().chain(in_folder) {
             // Asking all peers for an index that few commands have would wait for a silent one.
             let is_likely = scope == Scope::Shared && !of_failures;
-            for mut summaries in self.lists(scope).summaries(of_failures, is_likely).await? {
+            for mut summaries in
+                self.lists(scope).summaries(&labels, of_failures, is_likely).await?
+            {
                 let dirs = &self.question.dirs;
                 let exists = |name: &Vec<u8>| dirs.path(name).symlink_metadata().is_ok();
                 summaries.retain(|summary| summary.witnesses.iter().all(exists));
@@ -527,42 +528,6 @@ impl<'a> Cache<'a> {
 
     fn lists(&self, scope: Scope) -> Lists {
         Lists::new(self.host, self.key(scope))
-    }
-
-    /// A reply with the trace by which its record is explained, and retracted for one of its files.
-    fn traced(&self, reply: Reply, inputs: &Inputs) -> Evaluated {
-        Evaluated { reply, trace: Some(self.trace(inputs)), upstream: Vec::new() }
-    }
-
-    fn trace(&self, inputs: &Inputs) -> Trace {
-        let mut roots = vec![self.title()];
-        // If not all fit, the project's own files matter most.
-        let inside = inputs.iter().filter(|(input, _)| !input.is_outside());
-        // Half of a record is left for its other fields.
-        let mut bytes_left = MAX_RECORD / 2;
-        for (input, fingerprint) in inside.chain(inputs.iter().filter(|(it, _)| it.is_outside())) {
-            let root = input.to_root(*fingerprint);
-            let Some(rest) = bytes_left.checked_sub(root.name.len() + ROOT_OVERHEAD_BYTES) else {
-                // A root for the whole workspace stands for the omitted ones.
-                let all: Vec<_> = inputs.iter().map(|(input, it)| input.to_root(*it)).collect();
-                roots.push(Root {
-                    kind: RootKind::Tree,
-                    name: String::new(),
-                    fingerprint: Root::digest_of_inputs(&all),
-                });
-                break;
-            };
-            bytes_left = rest;
-            roots.push(root);
-        }
-        Trace { roots }
-    }
-
-    /// The root by which all records of this command are found. It names only the program, because
-    /// records reach other machines and arguments must not.
-    fn title(&self) -> Root {
-        let name = self.question.program.file_name().unwrap_or_default().display().to_string();
-        Root { kind: RootKind::Question, name, fingerprint: self.key(Scope::Shared) }
     }
 
     /// Keeps a redacted copy of the command line on this machine, until these entries are
