@@ -53,7 +53,9 @@ fn a_large_value_of_an_expelled_member_is_a_miss_and_can_be_stored_again() {
     wait_for("A to fetch it", || first.get(theirs).status == 200);
     // This refers to the chunks of B.
     assert_eq!(first.put(ours, &value), 200);
-    assert!(evalmesh(&["peers", "expel", "--data", &a.data, &b.line("node")]).status.success());
+    assert!(
+        evalmesh(&["peers", "expel", "--data", &a.data, &b.line("node")[..64]]).status.success()
+    );
     for path in [theirs, ours] {
         assert_eq!([first.ask("HEAD", path, "").status, first.get(path).status], [404, 404]);
     }
