@@ -172,10 +172,11 @@ class Recordings(Case):
             ({"prompt": ["x", "y"]}, "/completions", [other]),
         ]:
             self.upstream.script = [streamed(one), streamed(one, *rest)]
-            replies = [proxy.post(ask(stream=True, **fields), path) for _ in range(3)]
+            replies = [proxy.post(ask(stream=True) | fields, path) for _ in range(3)]
             self.assertEqual([it.cache for it in replies], ["miss", "miss", "hit"], fields)
         self.upstream.script = [streamed(one)]
-        replies = [proxy.post(ask(stream=True, prompt=[7, 8]), "/completions") for _ in range(2)]
+        tokens = ask(stream=True) | {"prompt": [7, 8]}
+        replies = [proxy.post(tokens, "/completions") for _ in range(2)]
         self.assertEqual([it.cache for it in replies], ["miss", "hit"])
 
     def test_an_answer_that_the_server_has_aborted_is_not_recorded(self) -> None:
