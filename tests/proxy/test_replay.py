@@ -171,7 +171,8 @@ class Recordings(Case):
             ({"stream_options": {"include_usage": True}}, CHAT, [usage]),
             ({"prompt": ["x", "y"]}, "/completions", [other]),
         ]:
-            self.upstream.script = [streamed(one), streamed(one, *rest)]
+            early = delta("") | {"usage": {"completion_tokens": 1}}
+            self.upstream.script = [streamed(early, one), streamed(one, *rest)]
             replies = [proxy.post(ask(stream=True) | fields, path) for _ in range(3)]
             self.assertEqual([it.cache for it in replies], ["miss", "miss", "hit"], fields)
         self.upstream.script = [streamed(one)]
@@ -181,8 +182,15 @@ class Recordings(Case):
 
     def test_an_answer_that_the_server_has_aborted_is_not_recorded(self) -> None:
         proxy = self.standing("--file", self.tape)
-        self.upstream.script = [whole(delta("a", 0, reason)) for reason in ["abort", "stop"]]
-        self.assertEqual([proxy.post(ask()).cache for _ in range(3)], ["miss", "miss", "hit"])
+        reasons = ["abort", "network_error", "stop"]
+        self.upstream.script = [whole(delta("a", 0, reason)) for reason in reasons]
+        self.assertEqual([proxy.post(ask()).cache for _ in range(4)], ["miss"] * 3 + ["hit"])
+        self.upstream.script = [
+            streamed({"type": "response.completed", "response": {"status": it, "output": []}})
+            for it in ["cancelled", "completed"]
+        ]
+        replies = [proxy.post({"input": "a", "stream": True}, RESPONSES) for _ in range(3)]
+        self.assertEqual([it.cache for it in replies], ["miss", "miss", "hit"])
 
     def test_a_response_repeats_its_own_request_and_the_tape_has_no_secret(self) -> None:
         def echo(handler: Handler, body: bytes) -> None:

@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::key::{Endpoint, Wanted};
 use crate::node::redaction::Joined;
 
-/// The values of `finish_reason` with which a server says that it has given up.
-const BROKEN_OFF: [&str; 3] = ["abort", "error", "insufficient_system_resource"];
+/// The words in a `finish_reason` by which servers say that they have given up.
+const BROKEN_OFF: [&str; 4] = ["abort", "cancel", "error", "insufficient"];
 
 /// The tokens of a call, as its response reports them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -63,8 +63,7 @@ pub(super) fn finished(endpoint: Endpoint, body: &str) -> Option<Tokens> {
         Endpoint::TokenCount => json["input_tokens"].is_u64() || json["totalTokens"].is_u64(),
         Endpoint::Models => json.is_object() || json.is_array(),
     };
-    let is_unfinished = endpoint == Endpoint::Responses
-        && json["status"].as_str().is_some_and(|it| !["completed", "incomplete"].contains(&it));
+    let is_unfinished = endpoint == Endpoint::Responses && is_unfinished(&json);
     let mut tokens = Tokens::default();
     tokens.update(&json);
     (is_answer && !is_error(&json) && !is_unfinished).then_some(tokens)
@@ -92,7 +91,13 @@ fn is_blocked(json: &Value) -> bool {
 fn is_error(json: &Value) -> bool {
     let choices = json["choices"].as_array().map_or(&[][..], Vec::as_slice);
     let mut reasons = choices.iter().filter_map(|choice| choice["finish_reason"].as_str());
-    !json["error"].is_null() || reasons.any(|reason| BROKEN_OFF.contains(&reason))
+    let is_broken_off = |reason: &str| BROKEN_OFF.iter().any(|word| reason.contains(word));
+    !json["error"].is_null() || reasons.any(is_broken_off)
+}
+
+/// Whether an object of `/responses` is still under way, has failed or was cancelled.
+fn is_unfinished(response: &Value) -> bool {
+    response["status"].as_str().is_some_and(|it| !["completed", "incomplete"].contains(&it))
 }
 
 /// What an event means for its stream.
@@ -111,6 +116,7 @@ pub(super) struct Progress {
     pub(super) texts: Joined,
     /// Whether each choice has finished, by its index.
     choices: BTreeMap<u64, bool>,
+    /// Whether the tokens were counted with the latest choice, or after it.
     has_usage: bool,
     is_blocked: bool,
 }
@@ -137,7 +143,9 @@ impl Progress {
         };
         self.tokens.update(&json);
         self.texts.push(&json);
-        self.has_usage |= json["usage"].is_object();
+        // Some servers put a count, or zeros in its place, into each event.
+        let has_count = json["usage"]["completion_tokens"].as_u64().is_some_and(|it| it > 0);
+        self.has_usage = has_count || self.has_usage && json["choices"][0].is_null();
         self.is_blocked |= is_blocked(&json);
         for (list, reason) in [("choices", "finish_reason"), ("candidates", "finishReason")] {
             for choice in json[list].as_array().into_iter().flatten() {
@@ -150,6 +158,11 @@ impl Progress {
         match (endpoint, json["type"].as_str().or(name).unwrap_or_default()) {
             _ if is_error(&json) || name == Some("error") => Meaning::Error,
             (_, "error" | "response.failed") => Meaning::Error,
+            (Endpoint::Responses, "response.completed" | "response.incomplete")
+                if is_unfinished(&json["response"]) || is_error(&json["response"]) =>
+            {
+                Meaning::Error
+            }
             (Endpoint::Responses, "response.completed" | "response.incomplete")
             | (Endpoint::Messages, "message_stop") => Meaning::Last,
             (Endpoint::Ollama, _) if json["done"] == true => Meaning::Last,

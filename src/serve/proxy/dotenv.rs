@@ -88,11 +88,13 @@ impl Dotenv {
 
     /// Some loaders search that far, but such a file is as likely to be that of other projects.
     fn is_above_repository(&self, file: &Path) -> bool {
-        let Some(top) = file.parent() else { return false };
-        let leaves_repository = |start: &PathBuf| {
+        let Some(Ok(top)) = file.parent().map(Path::canonicalize) else { return true };
+        let leaves_repository = |start: PathBuf| {
             start.ancestors().take_while(|dir| *dir != top).any(|dir| dir.join(".git").exists())
         };
-        self.dirs.iter().filter(|start| start.starts_with(top)).all(leaves_repository)
+        // Other directories, such as that of an interpreter, may lie in no repository.
+        let starts = self.dirs.iter().flat_map(|dir| dir.canonicalize());
+        starts.filter(|start| start.starts_with(&top)).any(leaves_repository)
     }
 }
 
@@ -150,11 +152,14 @@ mod tests {
         fs::create_dir_all(&source).unwrap();
         fs::write(top.path().join(".env"), "A=above\nB=above").unwrap();
         fs::write(app.join(".env"), "B=own").unwrap();
-        let dotenv = Dotenv::read(&[source], &[], &[]);
+        let dotenv = Dotenv::read(std::slice::from_ref(&source), &[], &[]);
         assert!(matches!(dotenv.find("A"), Found::One(_)));
         fs::create_dir(app.join(".git")).unwrap();
         assert!(matches!(dotenv.find("A"), Found::Unclear(_)));
         assert!(matches!(dotenv.find("B"), Found::One(it) if it.value == "own"));
+        // The command also names a file outside of the repository.
+        let dotenv = Dotenv::read(&[app.join(".."), source], &[], &[]);
+        assert!(matches!(dotenv.find("A"), Found::Unclear(_)));
     }
 
     #[test]
