@@ -166,9 +166,9 @@ fn disturbs_loader(name: &OsStr, value: &OsStr) -> bool {
         b"LD_LIBRARY_PATH" => std::env::split_paths(value)
             .any(|dir| OWN_LIBRARIES.iter().any(|library| dir.join(library).exists())),
         b"LD_RUN_PATH" => false,
-        _ if value.is_empty() => false,
-        // mimalloc ignores the case of names.
-        name => name.starts_with(b"LD_") || name.to_ascii_uppercase().starts_with(b"MIMALLOC_"),
+        name if name.starts_with(b"LD_") => !value.is_empty(),
+        // mimalloc ignores the case of names, and takes an empty value for 1.
+        name => name.to_ascii_uppercase().starts_with(b"MIMALLOC_"),
     }
 }
 

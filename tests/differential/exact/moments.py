@@ -131,10 +131,10 @@ class Moments(Case):
 
     @needs("make", "cc")
     def test_the_allocator_of_a_stand_in_prints_nothing(self):
-        recipe = "$(NAME)=1 cc -c a.c 2> warnings; test ! -s warnings"
+        recipe = "$(SETTING) cc -c a.c 2> warnings; test ! -s warnings"
         self.checkout({"a.c": "", "Makefile": f"all:\n\t{recipe}\n"})
-        self.passes("make NAME=MIMALLOC_SHOW_STATS")
-        self.passes("make NAME=mimalloc_verbose")
+        for setting in ["MIMALLOC_SHOW_STATS=1", "mimalloc_verbose=1", "MIMALLOC_VERBOSE="]:
+            self.passes(f"make SETTING={setting}")
 
     @needs("cc")
     def test_the_tracer_does_not_show_in_the_status_of_a_thread(self):
