@@ -282,9 +282,22 @@ impl Watcher<'_> {
                 self.track_if_ordinary(to, Exposure::Existence);
             }
             self.moved_dirs.insert(to.to_owned());
+            self.note_new_cache(from, to);
         }
         self.mark_changed(to, false);
         true
+    }
+
+    /// cargo makes `target` under a random name, and takes another if that one is not free. As an
+    /// input, the name would give each clean build a list of its own, for all later lookups to try.
+    fn note_new_cache(&mut self, from: &Path, to: &Path) {
+        let is_made_by_tool = self.is_owner() && self.is_new(from);
+        if is_made_by_tool
+            && self.rules.built_cache_root(to) == Some(to)
+            && let Some(accessed) = self.accessed.get_mut(from)
+        {
+            accessed.exposure = Exposure::Nothing;
+        }
     }
 
     /// Whether the command has put all into a directory that is in it. A `chmod` is not enough.
