@@ -6,6 +6,16 @@ from .warm import crate_with_script
 
 class OwnWork(Case):
     @needs("cargo")
+    def test_clean_builds_have_one_list_of_inputs(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        counts = []
+        for _ in range(2):
+            self.prepare("rm -rf target")
+            self.passes("--fresh --no-parts cargo check -q")
+            counts.append(self.prepare('"$EVALMESH" ledger export | grep -c \'"input-list"\''))
+        self.assertEqual(counts[1], counts[0])
+
+    @needs("cargo")
     def test_a_warm_build_is_cleaned_afterwards(self):
         for name, settings in [("plain", ""), ("scratch", 'scratch = ["target"]\n')]:
             with self.subTest(name):
