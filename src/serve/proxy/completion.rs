@@ -133,7 +133,10 @@ impl Progress {
         };
         let json: Value = match serde_json::from_str(&data) {
             Ok(json) => json,
-            Err(_) if data == "[DONE]" && endpoint == Endpoint::Chat => return Meaning::Last,
+            // A gateway may send this also when its own upstream has broken off.
+            Err(_) if data == "[DONE]" && endpoint == Endpoint::Chat => {
+                return if self.has_open_choice() { Meaning::Error } else { Meaning::Last };
+            }
             // Gemini sends errors as bare JSON, and llama.cpp has sent them in a field `error`.
             Err(_) if event.starts_with('{') || field("error:").next().is_some() => {
                 return Meaning::Error;
@@ -173,9 +176,13 @@ impl Progress {
     /// Whether a stream that ends here is complete without a last event. Gemini has none, and some
     /// servers leave out `[DONE]`.
     pub(super) fn has_finished(&self, wanted: Wanted) -> bool {
-        let has_choices = self.choices.len() as u64 >= wanted.choices.max(1)
-            && self.choices.values().all(|has_finished| *has_finished);
+        let has_choices =
+            self.choices.len() as u64 >= wanted.choices.max(1) && !self.has_open_choice();
         self.is_blocked || has_choices && (self.has_usage || !wanted.usage)
+    }
+
+    fn has_open_choice(&self) -> bool {
+        self.choices.values().any(|has_finished| !has_finished)
     }
 }
 
