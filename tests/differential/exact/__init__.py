@@ -9,6 +9,7 @@ from .beside import Beside
 from .caches import Caches
 from .directories import Directories
 from .flags import Flags
+from .flaky import Flaky
 from .forgiven import Forgiven
 from .guests import Guests
 from .hosts import Hosts
@@ -37,8 +38,9 @@ from .ways import Ways
 from .writers import Writers
 
 __all__ = [
-    "Adopted", "Beside", "Caches", "Directories", "Flags", "Forgiven", "GoResults", "Guests",
-    "Hosts", "InnerTools", "Kept", "Moments", "Neighbors", "OtherJobs", "Outside", "OwnWork",
-    "Paths", "Processes", "PytestData", "RuffResults", "Runners", "Scripts", "Searches", "Settings",
-    "Sources", "Strays", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways", "Writers",
+    "Adopted", "Beside", "Caches", "Directories", "Flags", "Flaky", "Forgiven", "GoResults",
+    "Guests", "Hosts", "InnerTools", "Kept", "Moments", "Neighbors", "OtherJobs", "Outside",
+    "OwnWork", "Paths", "Processes", "PytestData", "RuffResults", "Runners", "Scripts", "Searches",
+    "Settings", "Sources", "Strays", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways",
+    "Writers",
 ]

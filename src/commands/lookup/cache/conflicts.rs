@@ -308,7 +308,9 @@ impl Cache<'_> {
         if reply.status.is_ok() {
             return Ok(());
         }
-        if let Some(state) = own.last() {
+        // The answer may be tied to this checkout, as by a log. A run in any other must see the
+        // failure all the same.
+        for state in own {
             self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
         }
         if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
