@@ -89,13 +89,19 @@ impl Dotenv {
     /// Some loaders search that far, but such a file is as likely to be that of other projects.
     fn is_above_repository(&self, file: &Path) -> bool {
         let Some(Ok(top)) = file.parent().map(Path::canonicalize) else { return true };
-        let leaves_repository = |start: PathBuf| {
-            start.ancestors().take_while(|dir| *dir != top).any(|dir| dir.join(".git").exists())
-        };
+        let leaves_repository =
+            |start: PathBuf| start.ancestors().take_while(|dir| *dir != top).any(is_repository);
         // Other directories, such as that of an interpreter, may lie in no repository.
         let starts = self.dirs.iter().flat_map(|dir| dir.canonicalize());
         starts.filter(|start| start.starts_with(&top)).any(leaves_repository)
     }
+}
+
+/// Whether a directory is the root of a repository. A submodule belongs to the one around it.
+fn is_repository(dir: &Path) -> bool {
+    let git = dir.join(".git");
+    let is_submodule = || git.is_file() && project::read(&git).contains(".git/modules/");
+    git.exists() && !is_submodule()
 }
 
 fn is_pipe(file: &Path) -> bool {
@@ -160,6 +166,8 @@ mod tests {
         // The command also names a file outside of the repository.
         let dotenv = Dotenv::read(&[app.join(".."), source], &[], &[]);
         assert!(matches!(dotenv.find("A"), Found::Unclear(_)));
+        fs::write(app.join("src/.git"), "gitdir: ../.git/modules/src").unwrap();
+        assert!(matches!(dotenv.find("B"), Found::One(it) if it.value == "own"));
     }
 
     #[test]
