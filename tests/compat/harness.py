@@ -222,8 +222,9 @@ class Provider(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self):
         asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        answer = json.dumps({"id": os.urandom(4).hex(), "choices": [], "output": [], "data": [],
-                             "content": [], "usage": {"input_tokens": 3, "output_tokens": 5}})
+        answer = json.dumps({"id": os.urandom(4).hex(), "output": [], "data": [], "content": [],
+                             "choices": [{"finish_reason": "stop"}],
+                             "usage": {"input_tokens": 3, "output_tokens": 5}})
         kind = "application/json"
         if asked.get("stream"):
             kind, answer = "text/event-stream", f"data: {answer}\n\ndata: [DONE]\n\n"

@@ -132,6 +132,7 @@ class Failures(Case):
                 *((it, edited(lambda events: events[:-1])) for it in [RESPONSES, MESSAGES]),
                 (CHAT, edited(lambda events: events[:-3])),
                 (CHAT, edited(lambda events: [*events[:-3], events[-1]])),
+                (CHAT, edited(lambda events: events[-1:])),
                 (CHAT, edited(lambda events: [events[0], events[1][:20]])),
                 (CHAT, inserted(event({"error": {"message": "no"}}, False))),
                 (CHAT, inserted(b"data: {broken\n\n")),

@@ -272,7 +272,7 @@ def test_an_answer_that_the_last_test_has_left_is_recorded(pytester, monkeypatch
             def do_POST(self):
                 self.rfile.read(2)
                 self.wfile.write(b"HTTP/1.0 200\\r\\ncontent-type: text/event-stream\\r\\n\\r\\n")
-                for data in [b"{}", b"[DONE]"]:
+                for data in [b'{"choices": [{"finish_reason": "stop"}]}', b"[DONE]"]:
                     self.wfile.write(b"data: %s\\n\\n" % data)
                     time.sleep(0.3)
 

@@ -123,7 +123,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Interprets one event.
-    pub(super) fn read(&mut self, endpoint: Endpoint, event: &str) -> Meaning {
+    pub(super) fn read(&mut self, endpoint: Endpoint, wanted: Wanted, event: &str) -> Meaning {
         let field = |name: &'static str| {
             event.split(['\r', '\n']).filter_map(move |line| Some(line.strip_prefix(name)?.trim()))
         };
@@ -135,7 +135,7 @@ impl Progress {
             Ok(json) => json,
             // A gateway may send this also when its own upstream has broken off.
             Err(_) if data == "[DONE]" && endpoint == Endpoint::Chat => {
-                return if self.has_open_choice() { Meaning::Error } else { Meaning::Last };
+                return if self.has_choices(wanted) { Meaning::Last } else { Meaning::Error };
             }
             // Gemini sends errors as bare JSON, and llama.cpp has sent them in a field `error`.
             Err(_) if event.starts_with('{') || field("error:").next().is_some() => {
@@ -176,13 +176,13 @@ impl Progress {
     /// Whether a stream that ends here is complete without a last event. Gemini has none, and some
     /// servers leave out `[DONE]`.
     pub(super) fn has_finished(&self, wanted: Wanted) -> bool {
-        let has_choices =
-            self.choices.len() as u64 >= wanted.choices.max(1) && !self.has_open_choice();
-        self.is_blocked || has_choices && (self.has_usage || !wanted.usage)
+        self.is_blocked || self.has_choices(wanted) && (self.has_usage || !wanted.usage)
     }
 
-    fn has_open_choice(&self) -> bool {
-        self.choices.values().any(|has_finished| !has_finished)
+    /// Whether all choices have come, and have finished.
+    fn has_choices(&self, wanted: Wanted) -> bool {
+        self.choices.len() as u64 >= wanted.choices.max(1)
+            && self.choices.values().all(|has_finished| *has_finished)
     }
 }
 

@@ -250,7 +250,7 @@ impl Recorder {
     /// Returns the result after the last event. An empty event is the end of the stream.
     fn take_event(&mut self, call: &Call, event: &[u8]) -> Result<Option<Recorded>, NotTaped> {
         let text = self.recordable(event)?;
-        match self.progress.read(self.endpoint, &text) {
+        match self.progress.read(self.endpoint, self.wanted, &text) {
             Meaning::Last => {}
             Meaning::More if text.is_empty() && self.progress.has_finished(self.wanted) => {}
             Meaning::More if !text.is_empty() => {
