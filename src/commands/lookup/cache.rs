@@ -377,7 +377,7 @@ impl<'a> Cache<'a> {
         let has_failed = !reply.status.is_ok();
         // The exit status holds in every checkout, even if the files are valid only in this one.
         let is_part = self.question.part.is_some();
-        let is_same = doubt.is_some() || is_part || all_inputs.len() == inputs.len();
+        let is_same = doubt.is_some() || is_part && !has_failed || all_inputs.len() == inputs.len();
         let add_lists = async {
             let of_verdict = if is_same {
                 None

@@ -2,7 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use crate::commands::key::locations::portable_text;
+use crate::memo::state::BaseDirs;
 use crate::reply::{Payload, Reply};
+
+/// A run's status and output without the paths of its checkout and home, to compare with others.
+pub(crate) fn portable(reply: &Reply, dirs: &BaseDirs) -> Reply {
+    let portable = |stream: &Option<Payload>| {
+        Some(Payload::Inline(portable_text(stream.as_ref()?.bytes()?, dirs).into()))
+    };
+    let (stdout, stderr) = (portable(&reply.stdout), portable(&reply.stderr));
+    Reply { stdout, stderr, files: Vec::new(), ..reply.clone() }
+}
 
 /// Whether two runs failed in the same way. One may have extra lines, for example because it had to
 /// compile first.
@@ -27,7 +38,9 @@ fn is_significant(word: &[u8]) -> bool {
     let is_path = first.is_ascii_alphabetic() && word.windows(2).any(|pair| pair == b"::");
     let is_test_name = is_path || word.starts_with(b"test") || word.starts_with(b"Test");
     let letters = word.split(|byte| !byte.is_ascii_alphabetic()).filter(|it| !it.is_empty());
-    let is_of_time = matches!(letters.collect::<Vec<_>>()[..], [b"s" | b"ms" | b"estimated"]);
+    // go prints `(cached)` in place of a time.
+    let is_of_time = word == b"(cached)"
+        || matches!(letters.collect::<Vec<_>>()[..], [b"s" | b"ms" | b"estimated"]);
     let is_temporary = word.windows(5).any(|part| part == b"/tmp/");
     // A ruler's length, and the space after a bracket, depend on the numbers beside them.
     let is_padded = b"([=-_".contains(first) && word.iter().all(|byte| byte == first);
@@ -52,6 +65,7 @@ mod tests {
         assert!(is_same("=== 1 failed in 9.9s ===", "== 1 failed in 10.0s ==="));
         assert!(is_same("Time: 5.4 s\nok a", "Time: 3.4 s, estimated 4 s\nok a (6 ms)"));
         assert!(is_same("no file '/tmp/tmpabc'", "no file '/tmp/tmpxyz'"));
+        assert!(is_same("ok m/a 0.01s\nFAIL m/b", "ok m/a (cached)\nFAIL m/b"));
         assert!(!is_same("a failed", "b failed"));
     }
 

@@ -468,9 +468,11 @@ impl<'a, 'w> Parts<'a, 'w> {
                 self.note_leftovers();
             }
         }
-        // A failed check is noted, so that a later success is known to be luck. Other failures
-        // only end passes. A test file may have failed for what its runner could not serve.
-        let is_unwanted = end.code != Some(0) && (!question.is_check || is_test_file);
+        // A failed check or nested run is noted, so that a later success is known to be luck.
+        // Other failures only end passes. A test file may have failed for what its runner could
+        // not serve.
+        let is_noted = (question.is_check || !question.is_implicit()) && !is_test_file;
+        let is_unwanted = end.code != Some(0) && (!is_noted || self.store.lost.is_some());
         if is_unwanted && question.is_compiler() && running.before.is_new() {
             return self.store.decline(question.label(), Unrecordable::NoPart(NoPart::Failed));
         }

@@ -138,6 +138,9 @@ impl Answer {
             inputs.extend([input_of_failures().now(dirs)]);
             for_replay.extend(observed.if_failed);
             for_replay.extend(named_logs(&observed.logs, &printed, question));
+            // The path may be the cause, as when a snapshot has that of another checkout.
+            let locations: BTreeSet<_> = printed.pieces.iter().flat_map(|it| it.location).collect();
+            for_replay.extend(locations.into_iter().map(|it| Input::location(it).now(dirs)));
         }
         for_replay.extend(conditions_of_streams(&printed, question));
         // After `cd` through a symlink, a shell gives the same checkout another path.
@@ -228,11 +231,10 @@ pub(crate) fn input_of_failures() -> Input {
 /// replay does not restore them, so they must still be those of the recorded run.
 fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Inputs {
     let workspace = &question.dirs.workspace;
-    let outside = logs.iter().filter(|path| !path.starts_with(workspace));
-    let mut dirs: BTreeSet<_> = outside.flat_map(|path| path.ancestors().skip(1)).collect();
+    let mut dirs: BTreeSet<_> = logs.iter().flat_map(|path| path.ancestors().skip(1)).collect();
     // `/tmp` and the project's parents are named for many reasons.
     dirs.retain(|dir| {
-        let name = dir.as_os_str().as_encoded_bytes();
+        let name = dir.strip_prefix(workspace).unwrap_or(dir).as_os_str().as_encoded_bytes();
         dir.iter().count() > 2
             && !workspace.starts_with(dir)
             && printed.streams.iter().any(|stream| locations::names_by_itself(stream, name))

@@ -310,11 +310,6 @@ impl Watcher<'_> {
                 let mut units = writers.map(|unit| &self.processes.units[*unit]);
                 units.any(|unit| unit.is_test || unit.script_folder.is_some())
             }
-            // cargo prints `target/debug`, and does not mean its own locks and notes in there.
-            _ if self.rules.is_validated_in_build(path) => {
-                let name = path.file_name().unwrap_or_default();
-                name != "CACHEDIR.TAG" && !name.as_encoded_bytes().starts_with(b".")
-            }
             PathKind::Cache(contents) => contents == Contents::Validated,
             _ => !self.rules.is_restored(path),
         };

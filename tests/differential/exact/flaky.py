@@ -39,11 +39,39 @@ class One(unittest.TestCase):
         files = crate({"src/main.rs": f"fn main() {{ {RUST_CHECK} }}"})
         self.check_is_flaky(files, "cargo run -q")
 
-    @needs("cargo")
-    def test_the_lock_files_of_cargo_do_not_tie_a_failure(self):
-        self.checkout(crate({"src/lib.rs": "#[test] fn t() { panic!() }"}))
-        outcomes = []
-        for _ in range(3):
-            self.prepare("rm -rf target")
-            outcomes.append(self.observed("cargo test"))
-        self.assertTrue(outcomes[-1].is_replayed and outcomes[-1].status, outcomes)
+    @needs("make")
+    def test_the_failure_is_that_of_a_nested_check(self):
+        self.check_nested_run("make check")
+
+    def test_the_failure_is_that_of_a_nested_script(self):
+        self.check_nested_run("./test")
+
+    def check_nested_run(self, command):
+        test = sh("echo cause > gates/a.log", "echo see a.log", "test ! -e gates/fail")
+        files = {"Makefile": "check:\n\t./test\n", "test": test,
+                 "job": sh("cat title", f"$RUN {command}")}
+        self.checkout(files, "failing")
+        self.prepare("touch gates/fail")
+        self.assertNotEqual(self.observed("./job").status, 0)
+        self.checkout(files, "passing")
+        self.passes("./job")
+        self.prepare("touch gates/fail")
+        self.retitle()
+        self.assert_fails_as_bare("./job")
+
+    def test_failures_that_differ_in_their_paths_are_the_same(self):
+        # A word that begins so is compared even if it has a digit, as the directory may.
+        for name in ["first", "second"]:
+            self.checkout({"job": sh('echo "test:$PWD"', "false")}, name)
+            self.assertNotIn("ended differently", self.observed("./job").stderr)
+
+    @needs("make")
+    def test_the_path_of_the_checkout_is_the_cause(self):
+        test = sh('echo "in $PWD"', 'test "$PWD" = "$(cat expected)"')
+        files = {"Makefile": "check:\n\t@./test\n", "test": test,
+                 "expected": str(self.base / "author")}
+        self.checkout(files, "other")
+        for _ in range(2):
+            self.assert_fails_as_bare("make check")
+        self.checkout(files, "author")
+        self.assert_passes_as_bare("make check")

@@ -230,12 +230,13 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
         for name, log, named in [
             ("cache", cached, cached), ("ignored", "gates/a.log", "./a.log"),
             ("folder", temporary, temporary.parent), ("inner", "gates/log", "gates"),
+            ("deeper", "gates/kept/server/log", "gates/kept"),
             ("tilde", cached, "'~/.cache/app.log'"),
         ]:
             with self.subTest(name):
                 lines = [f"cat verdict > {log}", f"echo see {named}", "grep -q accepted verdict"]
                 self.checkout({"Makefile": f"check:\n\t@{'; '.join(lines)}\n"}, name)
-                self.prepare(f"mkdir -p {cached.parent} {temporary.parent}")
+                self.prepare(f"mkdir -p {cached.parent} {temporary.parent} gates/kept/server")
                 for verdict in ["rejected", "rejected", "accepted", "rejected"]:
                     self.write({"verdict": f"{verdict}\n"})
                     self.observed("make check")
@@ -251,6 +252,15 @@ std::fs::write(log, "cause").unwrap(); panic!("see {log}") }
             self.prepare("rm -rf target")
             self.assertNotEqual(self.observed("cargo test").status, 0)
         self.assertEqual(self.read("target/tmp/server.log"), "cause")
+
+    @needs("cargo")
+    def test_a_failure_of_rustc_names_the_file_of_a_long_type(self):
+        aliases = [f"type T{n + 1} = AVeryLongNameOfSomeType<T{n}, T{n}>;" for n in range(5)]
+        lines = ["pub struct AVeryLongNameOfSomeType<A, B>(A, B);", "type T0 = u8;", *aliases]
+        self.checkout(crate({"src/lib.rs": "\n".join([*lines, "pub fn f(x: T5) { x }"])}))
+        for _ in range(4):
+            self.assertIn("long-type", self.observed("cargo check -q").stderr)
+            self.prepare("find target -name '*long-type*' | grep . && rm -r target")
 
     @needs("make")
     def test_a_test_finds_the_cache_of_another_command_among_its_data(self):

@@ -7,7 +7,7 @@
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
-use crate::commands::lookup::flaky::is_same_failure;
+use crate::commands::lookup::flaky::{is_same_failure, portable};
 use crate::commands::lookup::nested;
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::reasons::unrecordable::Unrecordable;
@@ -310,8 +310,9 @@ impl Cache<'_> {
         }
         // The answer may be tied to this checkout, as by a log. A run in any other must see the
         // failure all the same.
+        let failure = portable(reply, &self.question.dirs);
         for state in own {
-            self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
+            self.entry(FAILED_ONCE, *state)?.put(self.marker(&failure)).await?;
         }
         if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
     }
@@ -378,7 +379,9 @@ impl Cache<'_> {
             }
             let marker = self.entry(FAILED_ONCE, state)?;
             match marker.get_unless_older(self.max_age_of_markers()?, false).await? {
-                Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
+                Some(it) if is_same_failure(&it, &portable(reply, &self.question.dirs)) => {
+                    earlier.is_repeated = true;
+                }
                 Some(_) => {
                     let producer = self.host.producer_of(marker.id).await?;
                     earlier.contradicted.push(Contradicted { state, id: marker.id, producer });
