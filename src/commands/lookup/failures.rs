@@ -125,7 +125,7 @@ pub(super) async fn sign(
 
 /// Whether an input may only show that the command has run here before, as after `mkdir -p out`.
 /// A failure in a clean checkout must end the passes of built ones, and the reverse.
-fn may_be_output(input: &Input, found: Digest, dirs: &BaseDirs, began_at: u64) -> bool {
+pub(super) fn may_be_output(input: &Input, found: Digest, dirs: &BaseDirs, began_at: u64) -> bool {
     if input.is_outside() || !matches!(input.kind, Kind::State | Kind::Existence | Kind::Type) {
         return false;
     }

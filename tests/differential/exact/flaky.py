@@ -26,6 +26,16 @@ class Flaky(Case):
         test = sh("echo cause > gates/a.log", "echo see a.log", "test ! -e gates/fail")
         self.check_is_flaky({"Makefile": "check:\n\t./test\n", "test": test}, "make check")
 
+    def test_a_built_checkout_is_flaky_with_a_clean_one_until_a_forget(self):
+        files = {"job": sh("mkdir -p out", "test ! -e gates/fail")}
+        self.checkout(files, "failing")
+        self.prepare("touch gates/fail")
+        self.assertNotEqual(self.observed("./job").status, 0)
+        self.checkout(files, "passing")
+        self.assertEqual([self.passes("./job").is_replayed for _ in range(3)], [False] * 3)
+        self.observed("--forget ./job")
+        self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
+
     def test_the_failure_has_used_bytecode(self):
         test = """import os, unittest
 class One(unittest.TestCase):

@@ -71,7 +71,11 @@ impl Cache<'_> {
     pub(super) async fn announce_flaky(&self, read: Option<&Inputs>) -> Result<Subject, EvalError> {
         let mut inputs = self.known_inputs();
         inputs.extend(read.cloned().unwrap_or_default());
-        inputs.retain(|input, _| input.kind != Kind::Stamp);
+        // What is flaky in a clean checkout is so in a built one too.
+        inputs.retain(|input, found| {
+            input.kind != Kind::Stamp
+                && !failures::may_be_output(input, *found, &self.question.dirs, self.start.at)
+        });
         inputs.remove(&input_of_failures());
         failures::sign(self.host, self.question, &self.start, &inputs).await
     }
