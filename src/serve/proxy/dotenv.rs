@@ -99,9 +99,12 @@ impl Dotenv {
 
 /// Whether a directory is the root of a repository. A submodule belongs to the one around it.
 fn is_repository(dir: &Path) -> bool {
-    let git = dir.join(".git");
-    let is_submodule = || git.is_file() && project::read(&git).contains(".git/modules/");
-    git.exists() && !is_submodule()
+    let is_submodule_of = |outer: &Path| {
+        let modules = project::read(&outer.join(".gitmodules"));
+        let mut settings = modules.lines().filter_map(parse);
+        settings.any(|(name, value)| name == "path" && outer.join(value) == dir)
+    };
+    dir.join(".git").exists() && !dir.ancestors().skip(1).any(is_submodule_of)
 }
 
 fn is_pipe(file: &Path) -> bool {
@@ -167,6 +170,8 @@ mod tests {
         let dotenv = Dotenv::read(&[app.join(".."), source], &[], &[]);
         assert!(matches!(dotenv.find("A"), Found::Unclear(_)));
         fs::write(app.join("src/.git"), "gitdir: ../.git/modules/src").unwrap();
+        assert!(matches!(dotenv.find("B"), Found::Unclear(_)));
+        fs::write(app.join(".gitmodules"), "[submodule \"src\"]\n\tpath = src\n").unwrap();
         assert!(matches!(dotenv.find("B"), Found::One(it) if it.value == "own"));
     }
 
