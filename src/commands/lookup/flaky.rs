@@ -2,18 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::commands::key::locations::portable_text;
-use crate::memo::state::BaseDirs;
 use crate::reply::{Payload, Reply};
-
-/// A run's status and output without the paths of its checkout and home, to compare with others.
-pub(crate) fn portable(reply: &Reply, dirs: &BaseDirs) -> Reply {
-    let portable = |stream: &Option<Payload>| {
-        Some(Payload::Inline(portable_text(stream.as_ref()?.bytes()?, dirs).into()))
-    };
-    let (stdout, stderr) = (portable(&reply.stdout), portable(&reply.stderr));
-    Reply { stdout, stderr, files: Vec::new(), ..reply.clone() }
-}
 
 /// Whether two runs failed in the same way. One may have extra lines, for example because it had to
 /// compile first.

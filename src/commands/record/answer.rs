@@ -129,8 +129,8 @@ impl Answer {
         let mut for_replay = observed.left;
         for_replay.extend(mentions.for_replay.into_iter().chain(times));
         let hidden = observed.hidden.keys().cloned().collect();
-        // What a check builds for itself matters only if a replay restores it.
-        if observed.builds_outside_checks || data.contains(&0) {
+        // What a check builds for itself matters only if a replay restores it, or if it has failed.
+        if observed.builds_outside_checks || data.contains(&0) || code != 0 {
             for_replay.extend(observed.hidden);
         }
         for_replay.extend(parents_of_neighbors(&inputs, &printed, !changes.is_empty(), dirs));
@@ -234,7 +234,7 @@ fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Input
     let mut dirs: BTreeSet<_> = logs.iter().flat_map(|path| path.ancestors().skip(1)).collect();
     // `/tmp` and the project's parents are named for many reasons.
     dirs.retain(|dir| {
-        let name = dir.strip_prefix(workspace).unwrap_or(dir).as_os_str().as_encoded_bytes();
+        let name = dir.file_name().unwrap_or_default().as_encoded_bytes();
         dir.iter().count() > 2
             && !workspace.starts_with(dir)
             && printed.streams.iter().any(|stream| locations::names_by_itself(stream, name))

@@ -36,6 +36,14 @@ class Flaky(Case):
         self.observed("--forget ./job")
         self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
 
+    def test_the_failure_has_come_before_the_build(self):
+        self.checkout({"job": sh("test ! -e gates/fail || exit", "mkdir -p out; echo > out/a")})
+        self.passes("./job")
+        self.prepare("rm -r out; touch gates/fail")
+        self.assertNotEqual(self.observed("--verify 100 ./job").status, 0)
+        self.prepare("rm gates/fail")
+        self.assertEqual([self.passes("./job").is_replayed for _ in range(3)], [False] * 3)
+
     def test_the_failure_has_used_bytecode(self):
         test = """import os, unittest
 class One(unittest.TestCase):
@@ -78,10 +86,12 @@ class One(unittest.TestCase):
     @needs("make")
     def test_the_path_of_the_checkout_is_the_cause(self):
         test = sh('echo "in $PWD"', 'test "$PWD" = "$(cat expected)"')
-        files = {"Makefile": "check:\n\t@./test\n", "test": test,
-                 "expected": str(self.base / "author")}
-        self.checkout(files, "other")
-        for _ in range(2):
-            self.assert_fails_as_bare("make check")
-        self.checkout(files, "author")
-        self.assert_passes_as_bare("make check")
+        for name, recipe in [("plain", "./test"), ("nested", "$$RUN ./test > /dev/null")]:
+            with self.subTest(name):
+                files = {"Makefile": f"check:\n\t@{recipe}\n", "test": test,
+                         "expected": str(self.base / f"author-{name}")}
+                self.checkout(files, f"other-{name}")
+                for _ in range(2):
+                    self.assert_fails_as_bare("make check")
+                self.checkout(files, f"author-{name}")
+                self.assert_passes_as_bare("make check")

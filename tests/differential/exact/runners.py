@@ -230,7 +230,7 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
         for name, log, named in [
             ("cache", cached, cached), ("ignored", "gates/a.log", "./a.log"),
             ("folder", temporary, temporary.parent), ("inner", "gates/log", "gates"),
-            ("deeper", "gates/kept/server/log", "gates/kept"),
+            ("deeper", "gates/kept/server/log", "kept/"),
             ("tilde", cached, "'~/.cache/app.log'"),
         ]:
             with self.subTest(name):

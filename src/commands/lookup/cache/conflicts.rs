@@ -7,7 +7,7 @@
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
-use crate::commands::lookup::flaky::{is_same_failure, portable};
+use crate::commands::lookup::flaky::is_same_failure;
 use crate::commands::lookup::nested;
 use crate::commands::lookup::verdict::Verdict;
 use crate::commands::reasons::unrecordable::Unrecordable;
@@ -292,7 +292,7 @@ impl Cache<'_> {
             |it: &&State| !own.contains(it) && (!is_in_doubt || it.scope == Scope::Folder);
         let states: Vec<_> = self.states.iter().filter(is_comparable).chain(own).copied().collect();
         self.reload(&states).await?;
-        let earlier = self.compare(&states, reply).await?;
+        let earlier = self.compare(&states, own, reply).await?;
         if self.refute_if_due(&states, own, &earlier, reply, Some(inputs)).await? {
             return Err(Unrecordable::Flaky);
         }
@@ -310,9 +310,8 @@ impl Cache<'_> {
         }
         // The answer may be tied to this checkout, as by a log. A run in any other must see the
         // failure all the same.
-        let failure = portable(reply, &self.question.dirs);
         for state in own {
-            self.entry(FAILED_ONCE, *state)?.put(self.marker(&failure)).await?;
+            self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
         }
         if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
     }
@@ -334,7 +333,7 @@ impl Cache<'_> {
         let reply = Reply { status: Status::Exit(code), ..Reply::ok("") };
         self.reload(&states).await?;
         if reason.leaves_status_valid() && (inputs.is_some() || !self.may_have_read_an_edit()) {
-            let earlier = self.compare(&states, &reply).await?;
+            let earlier = self.compare(&states, &[], &reply).await?;
             let note = "evalmesh: the output of this run was not recorded\n";
             let report = Reply { status: reply.status, ..Reply::ok(note) };
             if self.refute_if_due(&states, &[], &earlier, &report, inputs).await? {
@@ -368,8 +367,18 @@ impl Cache<'_> {
         Ok(())
     }
 
-    async fn compare(&mut self, states: &[State], reply: &Reply) -> Result<Earlier, EvalError> {
+    async fn compare(
+        &mut self,
+        states: &[State],
+        own: &[State],
+        reply: &Reply,
+    ) -> Result<Earlier, EvalError> {
         let mut earlier = Earlier::default();
+        // An output that is tied to its path or its terminal may be another one elsewhere.
+        let is_of_other_place = |state: State| match own {
+            [_, tied] => state.scope == Scope::Shared && state != *tied,
+            _ => false,
+        };
         // A pass after a lookup can contradict only a failure, which has a marker.
         let may_differ = self.is_verifying || !reply.status.is_ok();
         let verdicts = if may_differ { self.verdicts_in(states).await? } else { Vec::new() };
@@ -379,9 +388,8 @@ impl Cache<'_> {
             }
             let marker = self.entry(FAILED_ONCE, state)?;
             match marker.get_unless_older(self.max_age_of_markers()?, false).await? {
-                Some(it) if is_same_failure(&it, &portable(reply, &self.question.dirs)) => {
-                    earlier.is_repeated = true;
-                }
+                Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
+                Some(failure) if failure.status == reply.status && is_of_other_place(state) => {}
                 Some(_) => {
                     let producer = self.host.producer_of(marker.id).await?;
                     earlier.contradicted.push(Contradicted { state, id: marker.id, producer });

@@ -77,6 +77,7 @@ impl Cache<'_> {
                 && !failures::may_be_output(input, *found, &self.question.dirs, self.start.at)
         });
         inputs.remove(&input_of_failures());
+        let inputs = self.outputs.without_missing(inputs, &self.question.dirs);
         failures::sign(self.host, self.question, &self.start, &inputs).await
     }
 
