@@ -249,7 +249,7 @@ fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Input
         (path.ancestors().any(|dir| dirs.contains(dir))
             || is_printed(name.unwrap_or(path.as_os_str()))
             || dir.and_then(Path::file_name).is_some_and(is_printed))
-            && path.is_file()
+            && (path.is_file() || path.is_dir())
     };
     let stamp = |path: &PathBuf| Input::at(Kind::Stamp, path, &question.dirs).now(&question.dirs);
     logs.iter().filter(is_named).map(stamp).collect_large_map()

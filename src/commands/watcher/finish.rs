@@ -313,7 +313,9 @@ impl Watcher<'_> {
             PathKind::Cache(contents) => contents == Contents::Validated,
             _ => !self.rules.is_restored(path),
         };
-        written.iter().filter(is_log).chain(&self.changed_ignored).cloned().collect()
+        // Their files were written under other names.
+        let moved = self.moved_dirs.iter().filter(|dir| !self.rules.is_restored(dir));
+        written.iter().filter(is_log).chain(&self.changed_ignored).chain(moved).cloned().collect()
     }
 
     fn files_about_last_run(&self, written: &[PathBuf]) -> Vec<PathBuf> {

@@ -44,6 +44,19 @@ class Flaky(Case):
         self.prepare("rm gates/fail")
         self.assertEqual([self.passes("./job").is_replayed for _ in range(3)], [False] * 3)
 
+    def test_the_failure_comes_during_the_pass(self):
+        files = {"job": sh("./pause started", "test ! -e gates/fail")}
+        self.checkout(files, "failing")
+        self.prepare("touch gates/fail gates/started")
+        self.checkout(files, "passing")
+
+        def fail():
+            done = self.observed("./job", under="env -C ../failing")
+            self.assertNotEqual(done.status, 0, done)
+
+        self.passes("./job", meanwhile={"started": fail})
+        self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False] * 2)
+
     def test_the_failure_has_used_bytecode(self):
         test = """import os, unittest
 class One(unittest.TestCase):

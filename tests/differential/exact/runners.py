@@ -242,6 +242,13 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
                     self.observed("make check")
                 self.assertEqual(self.read(log), "rejected\n")
 
+    def test_a_failure_names_a_log_in_a_directory_that_it_has_renamed(self):
+        self.checkout({"job": sh("cd gates; mkdir new; echo cause > new/a.log; mv new kept",
+                                 "echo see gates/kept/a.log", "false")})
+        for _ in range(3):
+            self.assertNotEqual(self.observed("./job").status, 0)
+            self.prepare("rm -r gates/kept")
+
     @needs("cargo")
     def test_a_failure_in_a_clean_checkout_leaves_its_log_in_target(self):
         self.checkout(crate({"tests/a.rs": """#[test] fn t() {

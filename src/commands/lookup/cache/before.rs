@@ -62,6 +62,23 @@ impl<'a> Cache<'a> {
         Ok(())
     }
 
+    /// Adds the states of the runs that have failed since the lookup, for a pass with these inputs
+    /// to be compared with. Returns whether there may be any.
+    pub(super) async fn find_late_failures(&mut self, inputs: &Inputs) -> Result<bool, EvalError> {
+        let has_news = self.refuted.unknown_to(&self.start, self.host).next().is_some();
+        if !has_news || self.has_read_an_edit(inputs) {
+            return Ok(false);
+        }
+        // The run may have changed them since.
+        for (input, read) in inputs {
+            self.fingerprints.entry(input.clone()).or_insert(*read);
+        }
+        self.reload_bucket_index().await;
+        self.queue_lists(true).await?;
+        while self.next_state().await?.is_some() {}
+        Ok(true)
+    }
+
     /// Finds out what the known runs make, after a run that had no lookup.
     pub(crate) async fn load_outputs(&mut self) -> Result<(), EvalError> {
         self.queue_lists(false).await?;

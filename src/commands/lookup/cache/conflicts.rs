@@ -287,11 +287,14 @@ impl Cache<'_> {
         reply: &Reply,
         inputs: &Inputs,
     ) -> Result<(), Unrecordable> {
+        self.reload(own).await?;
+        if reply.status.is_ok() && Box::pin(self.find_late_failures(inputs)).await? {
+            self.reload(own).await?;
+        }
         // What a build with files of unknown origin does says nothing about a clean one.
         let is_comparable =
             |it: &&State| !own.contains(it) && (!is_in_doubt || it.scope == Scope::Folder);
         let states: Vec<_> = self.states.iter().filter(is_comparable).chain(own).copied().collect();
-        self.reload(&states).await?;
         let earlier = self.compare(&states, own, reply).await?;
         if self.refute_if_due(&states, own, &earlier, reply, Some(inputs)).await? {
             return Err(Unrecordable::Flaky);
