@@ -57,6 +57,32 @@ class Flaky(Case):
         self.passes("./job", meanwhile={"started": fail})
         self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False] * 2)
 
+    def test_a_built_checkout_lists_its_output(self):
+        self.checkout({"job": sh("ls > /dev/null; echo > out", "test ! -e gates/fail")})
+        for _ in range(2):
+            self.passes("./job")
+        self.prepare("rm out; touch gates/fail")
+        self.assertNotEqual(self.observed("--verify 100 ./job").status, 0)
+        self.prepare("rm out gates/fail")
+        self.assertEqual([self.passes("./job").is_replayed for _ in range(3)], [False] * 3)
+
+    def test_a_built_checkout_fails_while_the_clean_one_is_flaky(self):
+        self.checkout({"job": sh("mkdir -p out", "test ! -e gates/fail")})
+        for line in ["touch gates/fail", "rm -r out gates/fail", "touch gates/fail", "true"]:
+            self.prepare(line)
+            self.observed("./job")
+        self.prepare("rm gates/fail")
+        self.assert_passes_as_bare("./job")
+
+    def test_another_version_passes_in_between(self):
+        self.checkout({"job": sh("cat title", "test ! -e gates/fail")})
+        self.prepare("touch gates/fail")
+        self.assertNotEqual(self.observed("./job").status, 0)
+        self.prepare("rm gates/fail; echo other > title")
+        self.passes("sh -c '$RUN ./job'")
+        self.prepare("git checkout title")
+        self.assertIn("ended differently", self.passes("./job").stderr)
+
     def test_the_failure_has_used_bytecode(self):
         test = """import os, unittest
 class One(unittest.TestCase):

@@ -302,7 +302,7 @@ impl Cache<'_> {
         if self.question.compares_files && !is_in_doubt {
             Box::pin(self.compare_with_clean(reply)).await?;
         }
-        if reply.status.is_ok() && !self.question.is_compiler() {
+        if !self.question.is_compiler() {
             Box::pin(self.check_other_keys(inputs)).await?;
         }
         if !reply.status.is_ok() || states.iter().any(|it| it.is_of_failure) {
@@ -390,7 +390,7 @@ impl Cache<'_> {
                 earlier.contradicted.extend(self.compare_answer(state, &verdicts, reply).await?);
             }
             let marker = self.entry(FAILED_ONCE, state)?;
-            match marker.get_unless_older(self.max_age_of_markers()?, false).await? {
+            match marker.get_unless_older(self.max_age_of_markers(reply)?, false).await? {
                 Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
                 Some(failure) if failure.status == reply.status && is_of_other_place(state) => {}
                 Some(_) => {

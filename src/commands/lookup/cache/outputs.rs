@@ -80,6 +80,14 @@ impl Outputs {
         inputs.retain(|input, _| !self.of_runs.iter().any(|made| made.covers(input)));
     }
 
+    /// Removes the listings of the directories in which a known run has made something.
+    pub(super) fn remove_listings(&self, inputs: &mut Inputs) {
+        let made = self.of_runs.iter().flat_map(|made| &made.0);
+        let dirs: BTreeSet<_> =
+            made.map(|path| &path[..memchr::memrchr(b'/', path).unwrap_or(0)]).collect();
+        inputs.retain(|input, _| input.kind != Kind::Listing || !dirs.contains(input.subject()));
+    }
+
     /// Removes what shows that a checkout lacks the outputs. Their contents still count, since
     /// people edit a file that a script has once copied from an example.
     pub(super) fn without_missing(&self, mut inputs: Inputs, dirs: &BaseDirs) -> Inputs {

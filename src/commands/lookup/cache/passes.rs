@@ -20,6 +20,7 @@ use crate::memo::refuted::Start;
 use crate::message::Subject;
 use crate::node::control::calls;
 use crate::node::refutations::OPEN_FOR;
+use crate::reply::Reply;
 
 impl Cache<'_> {
     /// `recorded` has the inputs of a pass that was compared with the entries of its key.
@@ -48,11 +49,15 @@ impl Cache<'_> {
         Ok(())
     }
 
-    /// How old the marker of a failure may be. Such a pass, or a forget, has ended earlier ones.
-    pub(super) fn max_age_of_markers(&self) -> Result<Duration, EvalError> {
+    /// How old the marker of a failure may be. A forget has ended earlier ones. Such a pass may
+    /// have had other inputs: after it they confirm no failure, but still contradict a pass.
+    pub(super) fn max_age_of_markers(&self, reply: &Reply) -> Result<Duration, EvalError> {
         let own = self.subject_of_passes()?;
         let unaware = Start::new(self.start.topic, 0);
         let ends = self.refuted.against_failure(&unaware, self.host).filter(|it| it.subject != own);
+        let of_forgets = self.start.of_forgetting().topics(self.host);
+        let ends =
+            ends.filter(|it| !reply.status.is_ok() || of_forgets.contains(&it.subject.topic()));
         let ages = ends.filter_map(|it| self.host.now().checked_sub(it.at));
         Ok(ages.map(Duration::from_micros).fold(OPEN_FOR, Duration::min))
     }
@@ -77,11 +82,12 @@ impl Cache<'_> {
                 && !failures::may_be_output(input, *found, &self.question.dirs, self.start.at)
         });
         inputs.remove(&input_of_failures());
+        self.outputs.remove_listings(&mut inputs);
         let inputs = self.outputs.without_missing(inputs, &self.question.dirs);
         failures::sign(self.host, self.question, &self.start, &inputs).await
     }
 
-    /// Fails if such a failure has the inputs of this pass, or is of a run within it.
+    /// Fails if such a failure has the inputs of this run, or is of a run within it.
     pub(super) async fn check_other_keys(&self, inputs: &Inputs) -> Result<(), Unrecordable> {
         let list: Vec<_> = inputs.keys().cloned().collect();
         let (found, start) = (inputs.clone().into_iter().collect(), self.start.knowing_all());
