@@ -66,13 +66,15 @@ class Flaky(Case):
         self.prepare("rm out gates/fail")
         self.assertEqual([self.passes("./job").is_replayed for _ in range(3)], [False] * 3)
 
-    def test_a_built_checkout_fails_while_the_clean_one_is_flaky(self):
-        self.checkout({"job": sh("mkdir -p out", "test ! -e gates/fail")})
-        for line in ["touch gates/fail", "rm -r out gates/fail", "touch gates/fail", "true"]:
+    def test_a_command_puts_up_with_the_failure_of_a_flaky_one(self):
+        self.checkout({"job": sh("test ! -e gates/fail"), "outer": sh("$RUN ./job || echo no")})
+        for line in ["touch gates/fail", "rm gates/fail"]:
             self.prepare(line)
             self.observed("./job")
+        self.prepare("touch gates/fail")
+        self.assertEqual(self.passes("./outer").stdout, "no\n")
         self.prepare("rm gates/fail")
-        self.assert_passes_as_bare("./job")
+        self.assertEqual(self.passes("./outer").stdout, "")
 
     def test_another_version_passes_in_between(self):
         self.checkout({"job": sh("cat title", "test ! -e gates/fail")})
