@@ -85,6 +85,28 @@ class Flaky(Case):
         self.prepare("git checkout title")
         self.assertIn("ended differently", self.passes("./job").stderr)
 
+    def test_a_built_checkout_fails_rightly_during_the_pass_of_a_clean_one(self):
+        files = {"job": sh("test -s result && exit 1", "./pause started", "echo x > result")}
+        self.checkout(files, "built")
+        self.write({"result": "x\n"})
+        self.checkout(files, "clean")
+
+        def fail():
+            done = self.observed("./job", under="env -C ../built")
+            self.assertNotEqual(done.status, 0, done)
+
+        done = self.passes("./job", meanwhile={"started": fail})
+        self.assertNotIn("ended differently", done.stderr)
+
+    def test_the_next_version_fails_before_it_reads_the_edit(self):
+        self.checkout({"job": sh("test ! -e gates/fail || exit", "cat title")})
+        for _ in range(2):
+            self.retitle()
+            self.prepare("touch gates/fail")
+            self.assertNotEqual(self.observed("./job").status, 0)
+            self.prepare("rm gates/fail")
+            self.assertIn("ended differently", self.passes("./job").stderr)
+
     def test_the_failure_has_used_bytecode(self):
         test = """import os, unittest
 class One(unittest.TestCase):

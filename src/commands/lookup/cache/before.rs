@@ -2,6 +2,7 @@
 //!
 //! Somebody may save a file between the two. The run then says nothing about the earlier state.
 
+use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime};
 
@@ -69,13 +70,23 @@ impl<'a> Cache<'a> {
         if !has_news || self.has_read_an_edit(inputs) {
             return Ok(false);
         }
-        // The run may have changed them since.
-        for (input, read) in inputs {
-            self.fingerprints.entry(input.clone()).or_insert(*read);
-        }
+        // The run may have changed its inputs, so the workspace speaks only for other paths.
+        let of_lookup = self.fingerprints.clone();
+        self.fingerprints.extend(inputs.iter().map(|(input, read)| (input.clone(), *read)));
+        let read: HashSet<_> = inputs.keys().map(Input::subject).collect();
+        let is_known = |input: &Input| {
+            inputs.contains_key(input)
+                || of_lookup.contains_key(input)
+                || !(is_editable(input) && read.contains(input.subject()))
+        };
         self.reload_bucket_index().await;
         self.queue_lists(true).await?;
-        while self.next_state().await?.is_some() {}
+        while self.next_state().await?.is_some() {
+            if !self.latest.iter().flat_map(|(_, list)| list).all(is_known) {
+                self.states.pop();
+            }
+        }
+        self.fingerprints = of_lookup;
         Ok(true)
     }
 

@@ -302,7 +302,7 @@ impl Cache<'_> {
         if self.question.compares_files && !is_in_doubt {
             Box::pin(self.compare_with_clean(reply)).await?;
         }
-        if !self.question.is_compiler() {
+        if reply.status.is_ok() {
             Box::pin(self.check_other_keys(inputs)).await?;
         }
         if !reply.status.is_ok() || states.iter().any(|it| it.is_of_failure) {
@@ -316,6 +316,8 @@ impl Cache<'_> {
         for state in own {
             self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
         }
+        // Only now: an early failure may also have the inputs of a version that is not flaky yet.
+        Box::pin(self.check_other_keys(inputs)).await?;
         if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
     }
 

@@ -89,6 +89,9 @@ impl Cache<'_> {
 
     /// Fails if such a failure has the inputs of this run, or is of a run within it.
     pub(super) async fn check_other_keys(&self, inputs: &Inputs) -> Result<(), Unrecordable> {
+        if self.question.is_compiler() {
+            return Ok(());
+        }
         let list: Vec<_> = inputs.keys().cloned().collect();
         let (found, start) = (inputs.clone().into_iter().collect(), self.start.knowing_all());
         let mut comparison = Comparison::new(self.host, &self.question.dirs, &self.refuted);
