@@ -65,6 +65,20 @@ class Flaky(Case):
         self.assertNotEqual(self.observed("--verify 100 ./job").status, 0)
         self.prepare("rm out gates/fail")
         self.assertEqual([self.passes("./job").is_replayed for _ in range(3)], [False] * 3)
+        self.write({"added": ""})
+        self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
+
+    def test_two_failures_differ_and_the_second_is_tied(self):
+        for name, first, second in [
+            ("path", "echo wrong", 'echo "$PWD timeout"'),
+            ("log", "echo wrong a.log; echo > gates/a.log", "echo late a.log; echo > gates/a.log"),
+        ]:
+            with self.subTest(name):
+                job = sh(f"if [ -e gates/fail ]; then {second}; else {first}; fi", "false")
+                self.checkout({"job": job}, name)
+                self.observed("./job")
+                self.prepare("touch gates/fail")
+                self.assertFalse(any(self.observed("./job").is_replayed for _ in range(4)))
 
     def test_a_command_puts_up_with_the_failure_of_a_flaky_one(self):
         self.checkout({"job": sh("test ! -e gates/fail"), "outer": sh("$RUN ./job || echo no")})

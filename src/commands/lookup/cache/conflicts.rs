@@ -26,7 +26,8 @@ use crate::record::{Evaluated, Record, Trace};
 use crate::reply::{Reply, Status};
 
 /// The kind of the marker that has the output of a command's first failure in a state, for the next
-/// run to compare with. Like a refutation, it stands in the way for a limited time.
+/// run to compare with. Like a refutation, it stands in the way for a limited time. One without
+/// streams has only the status.
 pub(super) const FAILED_ONCE: &str = "command-failed";
 
 /// What earlier runs say about a new one.
@@ -295,7 +296,7 @@ impl Cache<'_> {
         let is_comparable =
             |it: &&State| !own.contains(it) && (!is_in_doubt || it.scope == Scope::Folder);
         let states: Vec<_> = self.states.iter().filter(is_comparable).chain(own).copied().collect();
-        let earlier = self.compare(&states, own, reply).await?;
+        let earlier = self.compare(&states, reply).await?;
         if self.refute_if_due(&states, own, &earlier, reply, Some(inputs)).await? {
             return Err(Unrecordable::Flaky);
         }
@@ -311,9 +312,10 @@ impl Cache<'_> {
         if reply.status.is_ok() {
             return Ok(());
         }
-        // The answer may be tied to this checkout, as by a log. A run in any other must see the
-        // failure all the same.
-        for state in own {
+        // A failure that is tied to its path, its log or its terminal may print something else in
+        // other places. Its status holds there all the same.
+        let status = Reply { stdout: None, stderr: None, ..reply.clone() };
+        for (state, reply) in own.iter().rev().zip([reply, &status]) {
             self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
         }
         // Only now: an early failure may also have the inputs of a version that is not flaky yet.
@@ -338,7 +340,7 @@ impl Cache<'_> {
         let reply = Reply { status: Status::Exit(code), ..Reply::ok("") };
         self.reload(&states).await?;
         if reason.leaves_status_valid() && (inputs.is_some() || !self.may_have_read_an_edit()) {
-            let earlier = self.compare(&states, &[], &reply).await?;
+            let earlier = self.compare(&states, &reply).await?;
             let note = "evalmesh: the output of this run was not recorded\n";
             let report = Reply { status: reply.status, ..Reply::ok(note) };
             if self.refute_if_due(&states, &[], &earlier, &report, inputs).await? {
@@ -372,18 +374,8 @@ impl Cache<'_> {
         Ok(())
     }
 
-    async fn compare(
-        &mut self,
-        states: &[State],
-        own: &[State],
-        reply: &Reply,
-    ) -> Result<Earlier, EvalError> {
+    async fn compare(&mut self, states: &[State], reply: &Reply) -> Result<Earlier, EvalError> {
         let mut earlier = Earlier::default();
-        // An output that is tied to its path or its terminal may be another one elsewhere.
-        let is_of_other_place = |state: State| match own {
-            [_, tied] => state.scope == Scope::Shared && state != *tied,
-            _ => false,
-        };
         // A pass after a lookup can contradict only a failure, which has a marker.
         let may_differ = self.is_verifying || !reply.status.is_ok();
         let verdicts = if may_differ { self.verdicts_in(states).await? } else { Vec::new() };
@@ -393,8 +385,8 @@ impl Cache<'_> {
             }
             let marker = self.entry(FAILED_ONCE, state)?;
             match marker.get_unless_older(self.max_age_of_markers(reply)?, false).await? {
+                Some(failure) if failure.stdout.is_none() && failure.status == reply.status => {}
                 Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
-                Some(failure) if failure.status == reply.status && is_of_other_place(state) => {}
                 Some(_) => {
                     let producer = self.host.producer_of(marker.id).await?;
                     earlier.contradicted.push(Contradicted { state, id: marker.id, producer });
@@ -492,6 +484,10 @@ impl Cache<'_> {
         let reported = Subject::in_state(topic, passed.first().unwrap_or(&first).digest);
         let mut subjects = self.contradicted_verdicts(states, reply, finding).await?;
         subjects.extend(self.subjects(passed)?.into_iter().map(|it| (it, Finding::Flaky)));
+        if passed.is_empty() && first.is_of_failure {
+            // The state of the earlier failure may have ended with its log.
+            subjects.extend(self.subjects(own)?.into_iter().map(|it| (it, Finding::Flaky)));
+        }
         for Contradicted { state, id, .. } in &earlier.contradicted {
             subjects.push((Subject::in_state(topic, state.digest), finding));
             subjects.push((Subject::of_answer(*id), Finding::Outdated));

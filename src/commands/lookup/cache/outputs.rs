@@ -80,12 +80,14 @@ impl Outputs {
         inputs.retain(|input, _| !self.of_runs.iter().any(|made| made.covers(input)));
     }
 
-    /// Removes the listings of the directories in which a known run has made something.
-    pub(super) fn remove_listings(&self, inputs: &mut Inputs) {
-        let made = self.of_runs.iter().flat_map(|made| &made.0);
-        let dirs: BTreeSet<_> =
-            made.map(|path| &path[..memchr::memrchr(b'/', path).unwrap_or(0)]).collect();
-        inputs.retain(|input, _| input.kind != Kind::Listing || !dirs.contains(input.subject()));
+    /// Makes the listings leave out all that a known run has made, and takes these anew.
+    pub(super) fn unlisted(&self, inputs: Inputs, dirs: &BaseDirs) -> Inputs {
+        let made: Vec<_> = self.of_runs.iter().flat_map(|made| &made.0).collect();
+        let unlisted = |(input, found): (Input, Digest)| match leaving_out(input.clone(), &made) {
+            same if same == input => (input, found),
+            listing => listing.now(dirs),
+        };
+        inputs.into_iter().map(unlisted).collect_large_map()
     }
 
     /// Removes what shows that a checkout lacks the outputs. Their contents still count, since

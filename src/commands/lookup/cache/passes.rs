@@ -82,8 +82,8 @@ impl Cache<'_> {
                 && !failures::may_be_output(input, *found, &self.question.dirs, self.start.at)
         });
         inputs.remove(&input_of_failures());
-        self.outputs.remove_listings(&mut inputs);
         let inputs = self.outputs.without_missing(inputs, &self.question.dirs);
+        let inputs = self.outputs.unlisted(inputs, &self.question.dirs);
         failures::sign(self.host, self.question, &self.start, &inputs).await
     }
 
