@@ -119,6 +119,12 @@ class Failures(Case):
         again = proxy.post(ask(stream=True))
         self.assertEqual((again.cache, again.body[-8:]), ("miss", b"[DONE]\n\n"))
 
+    def test_a_piece_with_another_index_does_not_spoil_a_stream(self) -> None:
+        piece = event({"choices": [{"index": 1, "delta": {"content": "x"}}]}, False)
+        self.upstream.script = [edited(lambda events: [events[0], piece, *events[1:]])]
+        proxy = self.standing()
+        self.assertEqual([proxy.post(ask(stream=True)).cache for _ in range(2)], ["miss", "hit"])
+
     def test_what_is_no_complete_answer_is_passed_on_and_not_kept(self) -> None:
         def inserted(piece: bytes) -> Behaviour:
             return edited(lambda events: [events[0], piece, *events[1:]])

@@ -176,13 +176,15 @@ impl Progress {
     /// Whether a stream that ends here is complete without a last event. Gemini has none, and some
     /// servers leave out `[DONE]`.
     pub(super) fn has_finished(&self, wanted: Wanted) -> bool {
-        self.is_blocked || self.has_choices(wanted) && (self.has_usage || !wanted.usage)
+        let has_all = self.has_choices(wanted) && self.choices.values().all(|it| *it);
+        self.is_blocked || has_all && (self.has_usage || !wanted.usage)
     }
 
-    /// Whether all choices have come, and have finished.
+    /// Whether as many choices have finished as were asked for. Some gateways give the pieces of
+    /// one choice several indexes.
     fn has_choices(&self, wanted: Wanted) -> bool {
-        self.choices.len() as u64 >= wanted.choices.max(1)
-            && self.choices.values().all(|has_finished| *has_finished)
+        let finished = self.choices.values().filter(|has_finished| **has_finished);
+        finished.count() as u64 >= wanted.choices.max(1)
     }
 }
 
