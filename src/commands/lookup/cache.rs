@@ -11,6 +11,7 @@ mod bucket;
 mod conflicts;
 mod flaky_parts;
 mod forget;
+mod markers;
 mod outputs;
 mod passes;
 mod piped;
@@ -25,8 +26,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::before::Before;
 use self::bucket::BucketIndex;
-use self::conflicts::FAILED_ONCE;
 pub(crate) use self::forget::forget_parts;
+use self::markers::FAILED_ONCE;
 use self::outputs::Outputs;
 use super::download::Downloads;
 use super::failures::{self, Fingerprints};

@@ -68,6 +68,23 @@ class Flaky(Case):
         self.write({"added": ""})
         self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
 
+    def test_the_failure_leaves_a_dump_where_a_pass_lists(self):
+        crash = "test ! -e gates/fail || { sleep 0.02; echo > dump; exit 1; }"
+        self.checkout({"job": sh("mkdir -p out", crash, "cat tit*")})
+        self.passes("./job")
+        self.prepare("rm -r out; touch gates/fail")
+        self.assertNotEqual(self.observed("--fresh ./job").status, 0)
+        self.prepare("rm gates/fail")
+        self.assertIn("ended differently", self.passes("./job").stderr)
+
+    def test_a_tied_failure_comes_between_two_that_differ(self):
+        files = {"job": sh('test -e gates/cause || { echo "in $PWD"; echo wrong; exit 1; }',
+                           "cat gates/cause; false")}
+        for name, cause in [("first", "wrong"), ("second", None), ("third", "late")]:
+            self.checkout(files | ({"gates/cause": f"{cause}\n"} if cause else {}), name)
+            done = self.observed("./job")
+        self.assertIn("ended differently", done.stderr)
+
     def test_two_failures_differ_and_the_second_is_tied(self):
         for name, first, second in [
             ("path", "echo wrong", 'echo "$PWD timeout"'),
@@ -79,6 +96,18 @@ class Flaky(Case):
                 self.observed("./job")
                 self.prepare("touch gates/fail")
                 self.assertFalse(any(self.observed("./job").is_replayed for _ in range(4)))
+
+    def test_two_failures_with_logs_differ_before_a_pass_in_the_built_checkout(self):
+        job = sh("mkdir -p out; echo > gates/a.log; echo see a.log",
+                 "cat gates/cause; grep -q no gates/cause")
+        for name, removed in [("kept", "out"), ("cleaned", "out gates/a.log")]:
+            with self.subTest(name):
+                self.checkout({"job": f"{job}# {name}"}, name)
+                for cause in ["wrong", "late"]:
+                    self.prepare(f"rm -rf {removed}; echo {cause} > gates/cause")
+                    self.observed("./job")
+                self.prepare("echo no > gates/cause")
+                self.assertIn("ended differently", self.passes("./job").stderr)
 
     def test_a_command_puts_up_with_the_failure_of_a_flaky_one(self):
         self.checkout({"job": sh("test ! -e gates/fail"), "outer": sh("$RUN ./job || echo no")})

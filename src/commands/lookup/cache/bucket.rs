@@ -3,7 +3,7 @@
 //! A lookup reads a dozen entries, and a request for each would be too slow. So the bucket has one
 //! index for all entries of a key. A lookup that finds nothing nearby loads that, and starts over.
 
-use super::conflicts::FAILED_ONCE;
+use super::markers::FAILED_ONCE;
 use super::{ANSWER_KIND, Cache, NEWEST_KIND, Scope, State};
 use crate::error::EvalError;
 use crate::id::Digest;

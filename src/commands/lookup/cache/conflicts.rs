@@ -4,6 +4,7 @@
 //! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
 //! and the fleet is told. The passes that a failure does not see are left to `lookup/failures`.
 
+use super::markers::FAILED_ONCE;
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
@@ -22,13 +23,8 @@ use crate::message::{Finding, Subject, Topic};
 use crate::node::control::calls;
 use crate::node::refutations::Findings;
 use crate::node::trust::PartAnswer;
-use crate::record::{Evaluated, Record, Trace};
+use crate::record::Record;
 use crate::reply::{Reply, Status};
-
-/// The kind of the marker that has the output of a command's first failure in a state, for the next
-/// run to compare with. Like a refutation, it stands in the way for a limited time. One without
-/// streams has only the status.
-pub(super) const FAILED_ONCE: &str = "command-failed";
 
 /// What earlier runs say about a new one.
 #[derive(Default)]
@@ -312,12 +308,7 @@ impl Cache<'_> {
         if reply.status.is_ok() {
             return Ok(());
         }
-        // A failure that is tied to its path, its log or its terminal may print something else in
-        // other places. Its status holds there all the same.
-        let status = Reply { stdout: None, stderr: None, ..reply.clone() };
-        for (state, reply) in own.iter().rev().zip([reply, &status]) {
-            self.entry(FAILED_ONCE, *state)?.put(self.marker(reply)).await?;
-        }
+        self.mark_failure(own, reply).await?;
         // Only now: an early failure may also have the inputs of a version that is not flaky yet.
         Box::pin(self.check_other_keys(inputs)).await?;
         if earlier.is_repeated { Ok(()) } else { Err(Unrecordable::FirstFailure) }
@@ -385,7 +376,7 @@ impl Cache<'_> {
             }
             let marker = self.entry(FAILED_ONCE, state)?;
             match marker.get_unless_older(self.max_age_of_markers(reply)?, false).await? {
-                Some(failure) if failure.stdout.is_none() && failure.status == reply.status => {}
+                Some(it) if it.status == reply.status && self.is_of_other_place(&it) => {}
                 Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
                 Some(_) => {
                     let producer = self.host.producer_of(marker.id).await?;
@@ -492,9 +483,8 @@ impl Cache<'_> {
             subjects.push((Subject::in_state(topic, state.digest), finding));
             subjects.push((Subject::of_answer(*id), Finding::Outdated));
         }
-        if !self.question.is_compiler()
-            && earlier.contradicted.iter().any(|it| it.state.scope == Scope::Shared)
-        {
+        let mut compared = earlier.contradicted.iter().map(|it| &it.state).chain(own);
+        if !self.question.is_compiler() && compared.any(|it| it.scope == Scope::Shared) {
             // On a full disk, the other subjects are still signed.
             let for_other_keys = Box::pin(self.announce_flaky(read)).await.ok();
             subjects.extend(for_other_keys.map(|it| (it, Finding::Flaky)));
@@ -562,12 +552,6 @@ impl Cache<'_> {
         }
         self.reload(states).await?;
         Ok(true)
-    }
-
-    /// A run's status and output, without its files.
-    fn marker(&self, reply: &Reply) -> Evaluated {
-        let reply = Reply { files: Vec::new(), ..reply.clone() };
-        Evaluated { reply, trace: Some(Trace { roots: vec![self.title()] }), upstream: Vec::new() }
     }
 
     /// The command with its variables, on any kind of terminal, in the host's scope.

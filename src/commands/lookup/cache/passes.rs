@@ -83,7 +83,7 @@ impl Cache<'_> {
         });
         inputs.remove(&input_of_failures());
         let inputs = self.outputs.without_missing(inputs, &self.question.dirs);
-        let inputs = self.outputs.unlisted(inputs, &self.question.dirs);
+        let inputs = self.outputs.unlisted(inputs, &self.question.dirs, self.looked_up_at);
         failures::sign(self.host, self.question, &self.start, &inputs).await
     }
 
