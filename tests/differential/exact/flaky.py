@@ -65,11 +65,20 @@ class Flaky(Case):
         self.assertNotEqual(self.observed("--verify 100 ./job").status, 0)
         self.prepare("rm out gates/fail")
         self.assertEqual([self.passes("./job").is_replayed for _ in range(3)], [False] * 3)
-        self.write({"added": ""})
+        self.prepare("echo '# mended' >> job")
         self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
 
+    @needs("make")
+    def test_only_a_pass_writes_its_report(self):
+        test = sh("ls > /dev/null; mkdir -p out", "test ! -e gates/fail && echo > report")
+        self.checkout({"Makefile": "check:\n\t@./test\n", "test": test})
+        self.prepare("touch gates/fail")
+        self.assertNotEqual(self.observed("make check").status, 0)
+        self.prepare("rm -r out gates/fail")
+        self.assertEqual([self.passes("make check").is_replayed for _ in range(3)], [False] * 3)
+
     def test_the_failure_leaves_a_dump_where_a_pass_lists(self):
-        crash = "test ! -e gates/fail || { sleep 0.02; echo > dump; exit 1; }"
+        crash = "test ! -e gates/fail || { echo > dump; exit 1; }"
         self.checkout({"job": sh("mkdir -p out", crash, "cat tit*")})
         self.passes("./job")
         self.prepare("rm -r out; touch gates/fail")

@@ -8,7 +8,6 @@
 //! the second run fails rightly.
 
 use std::collections::BTreeSet;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 
@@ -79,28 +78,6 @@ impl Outputs {
     /// Removes all that a known run has made.
     pub(super) fn remove_from(&self, inputs: &mut Inputs) {
         inputs.retain(|input, _| !self.of_runs.iter().any(|made| made.covers(input)));
-    }
-
-    /// Makes the listings leave out all that a known run has made, and all that was written since
-    /// `began`, such as the dump of a crash. These are taken anew.
-    pub(super) fn unlisted(&self, inputs: Inputs, dirs: &BaseDirs, began: SystemTime) -> Inputs {
-        let unlisted = |(input, found): (Input, Digest)| {
-            if input.kind != Kind::Listing || input.is_outside() {
-                return (input, found);
-            }
-            let entries = std::fs::read_dir(dirs.path(input.subject())).into_iter().flatten();
-            let written: Vec<Bytes> = entries
-                .flatten()
-                .filter(|it| it.metadata().and_then(|it| it.modified()).is_ok_and(|at| at >= began))
-                .map(|it| dirs.portable_name(&it.path()).into())
-                .collect();
-            let made = self.of_runs.iter().flat_map(|made| &made.0);
-            match leaving_out(input.clone(), &Vec::from_iter(made.chain(&written))) {
-                same if same == input => (input, found),
-                listing => listing.now(dirs),
-            }
-        };
-        inputs.into_iter().map(unlisted).collect_large_map()
     }
 
     /// Removes what shows that a checkout lacks the outputs. Their contents still count, since
