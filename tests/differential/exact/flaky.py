@@ -65,7 +65,7 @@ class Flaky(Case):
         self.assertNotEqual(self.observed("--verify 100 ./job").status, 0)
         self.prepare("rm out gates/fail")
         self.assertEqual([self.passes("./job").is_replayed for _ in range(3)], [False] * 3)
-        self.prepare("echo '# mended' >> job")
+        self.write({"added": ""})
         self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
 
     @needs("make")
@@ -77,8 +77,17 @@ class Flaky(Case):
         self.prepare("rm -r out gates/fail")
         self.assertEqual([self.passes("make check").is_replayed for _ in range(3)], [False] * 3)
 
+    def test_another_project_has_the_same_command(self):
+        files = {"job": sh("for test in */test; do $test || exit; done")}
+        self.checkout(files | {"shop/test": sh("test ! -e gates/fail")}, "flaky")
+        for line in ["touch gates/fail", "rm gates/fail"]:
+            self.prepare(line)
+            self.observed("./job")
+        self.checkout(files | {"blog/test": sh("true")}, "other")
+        self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
+
     def test_the_failure_leaves_a_dump_where_a_pass_lists(self):
-        crash = "test ! -e gates/fail || { echo > dump; exit 1; }"
+        crash = "test ! -e gates/fail || { sleep 0.02; echo > dump; exit 1; }"
         self.checkout({"job": sh("mkdir -p out", crash, "cat tit*")})
         self.passes("./job")
         self.prepare("rm -r out; touch gates/fail")

@@ -8,6 +8,10 @@
 //! the second run fails rightly.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::DirEntry;
+use std::os::unix::ffi::OsStrExt;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 
@@ -78,6 +82,28 @@ impl Outputs {
     /// Removes all that a known run has made.
     pub(super) fn remove_from(&self, inputs: &mut Inputs) {
         inputs.retain(|input, _| !self.of_runs.iter().any(|made| made.covers(input)));
+    }
+
+    /// Makes the listings leave out all that runs may have put there: what a known one has made or
+    /// has left out itself, and what was written since `began`, such as the dump of a crash. They
+    /// are taken anew. Without them, nothing might tell this project from another.
+    pub(super) fn unlisted(&self, inputs: Inputs, dirs: &BaseDirs, began: SystemTime) -> Inputs {
+        let is_listing = |input: &Input| input.kind == Kind::Listing && !input.is_outside();
+        let is_written =
+            |it: &DirEntry| it.metadata().and_then(|it| it.modified()).ok() >= Some(began);
+        let mut of_runs: Vec<_> = self.of_runs.iter().flat_map(|it| it.0.clone()).collect();
+        for listing in inputs.keys().filter(|it| is_listing(it)) {
+            let dir = dirs.path(listing.subject());
+            let written = dir.read_dir().into_iter().flatten().flatten().filter(is_written);
+            let left_out = listing.details().map(|name| dir.join(OsStr::from_bytes(name)));
+            let paths = written.map(|it| it.path()).chain(left_out);
+            of_runs.extend(paths.map(|path| Bytes::from(dirs.portable_name(&path))));
+        }
+        let of_runs: Vec<_> = of_runs.iter().collect();
+        let unlisted = |(input, found): (Input, Digest)| {
+            if is_listing(&input) { leaving_out(input, &of_runs).now(dirs) } else { (input, found) }
+        };
+        inputs.into_iter().map(unlisted).collect_large_map()
     }
 
     /// Removes what shows that a checkout lacks the outputs. Their contents still count, since

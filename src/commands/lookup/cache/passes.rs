@@ -76,15 +76,14 @@ impl Cache<'_> {
     pub(super) async fn announce_flaky(&self, read: Option<&Inputs>) -> Result<Subject, EvalError> {
         let mut inputs = self.known_inputs();
         inputs.extend(read.cloned().unwrap_or_default());
-        // What is flaky in a clean checkout is so in a built one too. Any run may have left a file
-        // in a listed directory, such as a report or the dump of a crash.
+        // What is flaky in a clean checkout is so in a built one too.
         inputs.retain(|input, found| {
             input.kind != Kind::Stamp
-                && (input.kind != Kind::Listing || input.is_outside())
                 && !failures::may_be_output(input, *found, &self.question.dirs, self.start.at)
         });
         inputs.remove(&input_of_failures());
         let inputs = self.outputs.without_missing(inputs, &self.question.dirs);
+        let inputs = self.outputs.unlisted(inputs, &self.question.dirs, self.looked_up_at);
         failures::sign(self.host, self.question, &self.start, &inputs).await
     }
 
