@@ -367,7 +367,7 @@ impl<'a> Cache<'a> {
         {
             return Err(Unrecordable::ForeignFiles);
         }
-        if self.has_read_an_edit(&inputs) {
+        if self.has_read_an_edit(&inputs, reply.status.is_ok()) {
             self.states.clear();
         }
         let needs_folder = doubt.is_some() || for_replay.keys().any(|it| it.kind == Kind::Stamp);

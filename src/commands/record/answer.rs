@@ -139,8 +139,9 @@ impl Answer {
             for_replay.extend(observed.if_failed);
             for_replay.extend(named_logs(&observed.logs, &printed, question));
             // The path may be the cause, as when a snapshot has that of another checkout.
-            let locations: BTreeSet<_> = printed.pieces.iter().flat_map(|it| it.location).collect();
-            for_replay.extend(locations.into_iter().map(|it| Input::location(it).now(dirs)));
+            let is_printed = |it: &Location| printed.pieces.iter().any(|p| p.location == Some(*it));
+            let locations = Location::ALL.into_iter().filter(is_printed);
+            for_replay.extend(locations.map(|it| Input::location(it).now(dirs)));
         }
         for_replay.extend(conditions_of_streams(&printed, question));
         // After `cd` through a symlink, a shell gives the same checkout another path.

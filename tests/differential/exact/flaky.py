@@ -86,6 +86,36 @@ class Flaky(Case):
         self.checkout(files | {"blog/test": sh("true")}, "other")
         self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
 
+    @needs("make")
+    def test_the_pass_changes_what_only_the_failure_has_read(self):
+        for name, look, change in [("listed", "ls", "echo > report"),
+                                   ("read", "cat spool/job", "rm -r spool")]:
+            with self.subTest(name):
+                test = sh(f"test ! -e gates/fail || {{ {look}; exit 1; }}", change)
+                files = {"Makefile": "check:\n\t@./test\n", "test": test, "spool/job": ""}
+                self.checkout(files, name)
+                self.prepare("touch gates/fail")
+                self.assertNotEqual(self.observed("make check").status, 0)
+                self.prepare("rm gates/fail")
+                self.assertIn("ended differently", self.passes("make check").stderr)
+
+    def test_two_failures_differ_before_any_run_has_made_the_output(self):
+        job = sh("test -d out; cat gates/cause; grep -q no gates/cause && mkdir -p out")
+        self.checkout({"job": job})
+        for cause in ["wrong", "late", "no", "no"]:
+            self.write({"gates/cause": f"{cause}\n"})
+            done = self.observed("./job")
+        self.assertIn("ended differently", done.stderr)
+
+    def test_another_checkout_fails_between_two_failures_that_differ(self):
+        job = sh("echo > gates/a.log; echo see a.log", "cat gates/cause; false")
+        for name in ["first", "second"]:
+            self.checkout({"job": job, "gates/cause": "wrong\n"}, name)
+            self.observed("./job")
+        self.here = self.base / "first"
+        self.prepare("rm gates/a.log; echo late > gates/cause")
+        self.assertIn("ended differently", self.observed("./job").stderr)
+
     def test_the_failure_leaves_a_dump_where_a_pass_lists(self):
         crash = "test ! -e gates/fail || { sleep 0.02; echo > dump; exit 1; }"
         self.checkout({"job": sh("mkdir -p out", crash, "cat tit*")})

@@ -67,7 +67,7 @@ impl<'a> Cache<'a> {
     /// to be compared with. Returns whether there may be any.
     pub(super) async fn find_late_failures(&mut self, inputs: &Inputs) -> Result<bool, EvalError> {
         let has_news = self.refuted.unknown_to(&self.start, self.host).next().is_some();
-        if !has_news || self.has_read_an_edit(inputs) {
+        if !has_news || self.has_read_an_edit(inputs, true) {
             return Ok(false);
         }
         // The run may have changed its inputs, so the workspace speaks only for other paths.
@@ -142,7 +142,7 @@ impl<'a> Cache<'a> {
     }
 
     /// Whether a run has found one of its inputs otherwise than the lookup did.
-    pub(super) fn has_read_an_edit(&self, inputs: &Inputs) -> bool {
+    pub(super) fn has_read_an_edit(&self, inputs: &Inputs, has_passed: bool) -> bool {
         let differs = |(input, read): (&Input, &Digest)| {
             is_editable(input) && self.fingerprints.get(input).is_some_and(|seen| seen != read)
         };
@@ -150,7 +150,7 @@ impl<'a> Cache<'a> {
         let has_come_or_gone = |(input, seen): (&Input, &Digest)| {
             is_editable(input)
                 && !inputs.contains_key(input)
-                && may_have_found_otherwise(inputs, input, *seen)
+                && may_have_found_otherwise(inputs, input, *seen, has_passed)
                 && input.fingerprint(&self.question.dirs) != *seen
         };
         inputs.iter().any(differs) || self.fingerprints.iter().any(has_come_or_gone)
@@ -175,7 +175,7 @@ impl<'a> Cache<'a> {
 
 /// Whether a run that has an input only in another form may have found it otherwise than `seen`.
 /// The workspace cannot tell, since the run itself may have changed it.
-fn may_have_found_otherwise(run: &Inputs, input: &Input, seen: Digest) -> bool {
+fn may_have_found_otherwise(run: &Inputs, input: &Input, seen: Digest, has_passed: bool) -> bool {
     let read_as = |kind| run.get(&Input::new(kind, &input.name));
     let Some(&read) = [Kind::State, Kind::Existence, Kind::Type].into_iter().find_map(read_as)
     else {
@@ -186,6 +186,8 @@ fn may_have_found_otherwise(run: &Inputs, input: &Input, seen: Digest) -> bool {
         own.kind == Kind::Listing && own.subject() == input.subject() && *listed != seen
     };
     match input.kind {
+        // In doubt, a pass is held against the earlier failures.
+        _ if has_passed => is_absent(read) != is_absent(seen),
         Kind::Listing => is_absent(read) || run.iter().any(is_other_listing),
         _ => !(is_absent(read) && is_absent(seen)),
     }

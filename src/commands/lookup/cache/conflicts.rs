@@ -4,7 +4,7 @@
 //! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
 //! and the fleet is told. The passes that a failure does not see are left to `lookup/failures`.
 
-use super::markers::FAILED_ONCE;
+use super::markers::has_output;
 use super::{ANSWER_KIND, Cache, Scope, State};
 use crate::commands::key::input::{Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
@@ -324,7 +324,8 @@ impl Cache<'_> {
         inputs: Option<&Inputs>,
     ) -> Result<bool, EvalError> {
         let states = self.states.clone();
-        let has_read_an_edit = inputs.is_some_and(|inputs| self.has_read_an_edit(inputs));
+        let has_read_an_edit =
+            inputs.is_some_and(|inputs| self.has_read_an_edit(inputs, code == 0));
         if states.is_empty() || has_read_an_edit || (code == 0 && !self.is_verifying) {
             return Ok(false);
         }
@@ -350,7 +351,9 @@ impl Cache<'_> {
     /// Lets the states of the lookup and these parts be cached again, as far as this node may.
     pub(crate) async fn clear(&mut self, parts: &[UsedPart]) -> Result<(), EvalError> {
         for state in &self.states {
-            self.entry(FAILED_ONCE, *state)?.retract().await?;
+            for marker in self.markers_in(*state)? {
+                marker.retract().await?;
+            }
         }
         let mut subjects = self.subjects(&self.states)?;
         subjects.extend(parts.iter().filter_map(|part| part.subject));
@@ -374,15 +377,16 @@ impl Cache<'_> {
             if may_differ {
                 earlier.contradicted.extend(self.compare_answer(state, &verdicts, reply).await?);
             }
-            let marker = self.entry(FAILED_ONCE, state)?;
-            match marker.get_unless_older(self.max_age_of_markers(reply)?, false).await? {
-                Some(it) if it.status == reply.status && self.is_of_other_place(&it) => {}
-                Some(failure) if is_same_failure(&failure, reply) => earlier.is_repeated = true,
-                Some(_) => {
-                    let producer = self.host.producer_of(marker.id).await?;
-                    earlier.contradicted.push(Contradicted { state, id: marker.id, producer });
+            for marker in self.markers_in(state)? {
+                match marker.get_unless_older(self.max_age_of_markers(reply)?, false).await? {
+                    Some(it) if it.status == reply.status && !has_output(&it) => {}
+                    Some(it) if is_same_failure(&it, reply) => earlier.is_repeated = true,
+                    Some(_) => {
+                        let producer = self.host.producer_of(marker.id).await?;
+                        earlier.contradicted.push(Contradicted { state, id: marker.id, producer });
+                    }
+                    None => {}
                 }
-                None => {}
             }
         }
         Ok(earlier)

@@ -1,43 +1,49 @@
 //! The markers that failures leave, for the next run on the same inputs to compare with.
 //!
-//! A failure may be tied to its checkout or its terminal, and print something else in other places.
-//! Its status holds there all the same. So it is also marked in the state that all places share,
-//! with a note of its own place.
-
-use bytes::Bytes;
+//! A failure may be tied to its checkout, its terminal or a log. Its own state then ends with the
+//! log, and it may print something else in other places. So the state that all places share gets
+//! two more markers: one with only the status, and one with the output that only this place reads.
 
 use super::{Cache, Scope, State};
 use crate::commands::key::input;
 use crate::error::EvalError;
-use crate::memo::entry::Key;
+use crate::memo::entry::{Entry, Key};
 use crate::record::{Evaluated, Trace};
-use crate::reply::{OutputFile, Payload, Reply};
+use crate::reply::Reply;
 
 /// The kind of a marker. Like a refutation, it stands in the way for a limited time.
 pub(super) const FAILED_ONCE: &str = "command-failed";
 
-impl Cache<'_> {
+/// Whether a marker has more than a status.
+pub(super) fn has_output(marker: &Reply) -> bool {
+    marker.stdout.is_some()
+}
+
+impl<'a> Cache<'a> {
     /// `own` has the states of the failure's verdict and answer, which are one unless it is tied.
     pub(super) async fn mark_failure(&self, own: &[State], reply: &Reply) -> Result<(), EvalError> {
-        for state in own {
-            let (entry, mut marker) = (self.entry(FAILED_ONCE, *state)?, self.marker(reply));
-            if Some(state) != own.last() {
-                // The same failure without a place says more.
-                let earlier =
-                    entry.get_unless_older(self.max_age_of_markers(reply)?, false).await?;
-                if earlier.is_some_and(|it| it.files.is_empty()) {
-                    continue;
-                }
-                marker.reply.files.push(self.place());
+        let Some((of_answer, shared)) = own.split_last() else { return Ok(()) };
+        self.entry(FAILED_ONCE, *of_answer)?.put(self.marker(reply)).await?;
+        for state in shared {
+            self.marker_of_place(*state)?.put(self.marker(reply)).await?;
+            let entry = self.entry(FAILED_ONCE, *state)?;
+            let earlier = entry.get_unless_older(self.max_age_of_markers(reply)?, false).await?;
+            if !earlier.as_ref().is_some_and(has_output) {
+                entry
+                    .put(self.marker(&Reply { stdout: None, stderr: None, ..reply.clone() }))
+                    .await?;
             }
-            entry.put(marker).await?;
         }
         Ok(())
     }
 
-    /// Whether only the status of a marker can be compared with a run here.
-    pub(super) fn is_of_other_place(&self, marker: &Reply) -> bool {
-        marker.files.first().is_some_and(|it| it.data.bytes() != self.place().data.bytes())
+    /// The entries of the markers that a run here may find in a state.
+    pub(super) fn markers_in(&self, state: State) -> Result<Vec<Entry<'a>>, EvalError> {
+        let mut entries = vec![self.entry(FAILED_ONCE, state)?];
+        if state.is_of_failure && state.scope == Scope::Shared {
+            entries.push(self.marker_of_place(state)?);
+        }
+        Ok(entries)
     }
 
     /// A run's status and output, without its files.
@@ -46,14 +52,10 @@ impl Cache<'_> {
         Evaluated { reply, trace: Some(Trace { roots: vec![self.title()] }), upstream: Vec::new() }
     }
 
-    fn place(&self) -> OutputFile {
+    fn marker_of_place(&self, state: State) -> Result<Entry<'a>, EvalError> {
         let [way, width] = [input::WAY_IN, input::OUTPUT_WIDTH]
             .map(|name| input::machine_property(name, &self.question.dirs));
-        let place = Key::new("place").and(self.key(Scope::Folder)).with(way).with(width).finish();
-        OutputFile {
-            path: "place".parse().expect("a plain name"),
-            executable: false,
-            data: Payload::Inline(Bytes::copy_from_slice(place.as_bytes())),
-        }
+        let key = Key::new("place").and(self.entry_key(state)).and(self.key(Scope::Folder));
+        self.host.entry(FAILED_ONCE, key.with(way).with(width).finish())
     }
 }

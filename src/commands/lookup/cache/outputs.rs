@@ -79,6 +79,11 @@ impl Outputs {
         self.hidden.as_ref()?.covers(input).then(state::absent)
     }
 
+    /// The portable names of all that a known run has made.
+    pub(super) fn names(&self) -> impl Iterator<Item = &Bytes> {
+        self.of_runs.iter().flat_map(|made| &made.0)
+    }
+
     /// Removes all that a known run has made.
     pub(super) fn remove_from(&self, inputs: &mut Inputs) {
         inputs.retain(|input, _| !self.of_runs.iter().any(|made| made.covers(input)));
@@ -91,7 +96,7 @@ impl Outputs {
         let is_listing = |input: &Input| input.kind == Kind::Listing && !input.is_outside();
         let is_written =
             |it: &DirEntry| it.metadata().and_then(|it| it.modified()).ok() >= Some(began);
-        let mut of_runs: Vec<_> = self.of_runs.iter().flat_map(|it| it.0.clone()).collect();
+        let mut of_runs: Vec<_> = self.names().cloned().collect();
         for listing in inputs.keys().filter(|it| is_listing(it)) {
             let dir = dirs.path(listing.subject());
             let written = dir.read_dir().into_iter().flatten().flatten().filter(is_written);

@@ -93,7 +93,9 @@ impl Cache<'_> {
             return Ok(());
         }
         let list: Vec<_> = inputs.keys().cloned().collect();
-        let (found, start) = (inputs.clone().into_iter().collect(), self.start.knowing_all());
+        let (found, mut start) = (inputs.clone().into_iter().collect(), self.start.knowing_all());
+        // It may have become flaky before any run had made these.
+        self.outputs.names().for_each(|name| start.note_made(name));
         let mut comparison = Comparison::new(self.host, &self.question.dirs, &self.refuted);
         let environment = Environment::of(self.question);
         match Box::pin(comparison.objection(&start, &list, &found, environment)).await? {
