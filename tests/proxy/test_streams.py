@@ -8,6 +8,8 @@ from typing import Any
 from harness import CHAT, KEY, MESSAGES, RESPONSES, Case, after, ask, finish, pausing, status
 from upstream import Behaviour, Handler, event
 
+OF_OTHER_INDEX = event({"choices": [{"index": 1, "delta": {"content": "x"}}]}, False)
+
 
 def edited(edit: Any) -> Behaviour:
     """Streams the pieces that `edit` makes of the events."""
@@ -120,8 +122,7 @@ class Failures(Case):
         self.assertEqual((again.cache, again.body[-8:]), ("miss", b"[DONE]\n\n"))
 
     def test_a_piece_with_another_index_does_not_spoil_a_stream(self) -> None:
-        piece = event({"choices": [{"index": 1, "delta": {"content": "x"}}]}, False)
-        self.upstream.script = [edited(lambda events: [events[0], piece, *events[1:]])]
+        self.upstream.script = [edited(lambda events: [events[0], OF_OTHER_INDEX, *events[1:]])]
         proxy = self.standing()
         self.assertEqual([proxy.post(ask(stream=True)).cache for _ in range(2)], ["miss", "hit"])
 
@@ -139,6 +140,7 @@ class Failures(Case):
                 (CHAT, edited(lambda events: events[:-3])),
                 (CHAT, edited(lambda events: [*events[:-3], events[-1]])),
                 (CHAT, edited(lambda events: events[-1:])),
+                (CHAT, edited(lambda events: [*events[:-1], OF_OTHER_INDEX, events[-1]])),
                 (CHAT, edited(lambda events: [events[0], events[1][:20]])),
                 (CHAT, inserted(event({"error": {"message": "no"}}, False))),
                 (CHAT, inserted(b"data: {broken\n\n")),

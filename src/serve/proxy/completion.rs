@@ -116,6 +116,8 @@ pub(super) struct Progress {
     pub(super) texts: Joined,
     /// Whether each choice has finished, by its index.
     choices: BTreeMap<u64, bool>,
+    /// Whether the latest piece is of a choice that has not finished.
+    is_within_choice: bool,
     /// Whether the tokens were counted with the latest choice, or after it.
     has_usage: bool,
     is_blocked: bool,
@@ -154,7 +156,9 @@ impl Progress {
             for choice in json[list].as_array().into_iter().flatten() {
                 let has_finished = choice[reason].as_str().is_some_and(|it| !it.is_empty());
                 let index = choice["index"].as_u64().unwrap_or(0);
-                *self.choices.entry(index).or_default() |= has_finished;
+                let is_finished = self.choices.entry(index).or_default();
+                *is_finished |= has_finished;
+                self.is_within_choice = !*is_finished;
             }
         }
         let name = field("event:").next();
@@ -180,11 +184,11 @@ impl Progress {
         self.is_blocked || has_all && (self.has_usage || !wanted.usage)
     }
 
-    /// Whether as many choices have finished as were asked for. Some gateways give the pieces of
-    /// one choice several indexes.
+    /// Whether as many choices have finished as were asked for, and none has begun since. Some
+    /// gateways give the pieces of one choice several indexes.
     fn has_choices(&self, wanted: Wanted) -> bool {
         let finished = self.choices.values().filter(|has_finished| **has_finished);
-        finished.count() as u64 >= wanted.choices.max(1)
+        !self.is_within_choice && finished.count() as u64 >= wanted.choices.max(1)
     }
 }
 
