@@ -43,7 +43,7 @@ class Streams(Case):
             lambda events: bytewise(events, b"\r"),
             lambda events: [b"".join(events)[:-1]],
             lambda events: [b": keep-alive\n\n", b"\n", image, *events],
-            lambda events: events[-1:],
+            lambda events: events[-3:],
         ]
         for options in [[], ["--file", self.tape]]:
             proxy = self.standing(*options)
@@ -134,6 +134,7 @@ class Failures(Case):
             return lambda handler, _: handler.send_json(200, value)
 
         error = {"type": "error", "error": {"type": "overloaded_error"}}
+        usage = event({"choices": [{"index": 0}], "usage": {"completion_tokens": 3}}, False)
         with self.run_of("--file", self.tape) as proxy:
             for path, behaviour in [
                 *((it, edited(lambda events: events[:-1])) for it in [RESPONSES, MESSAGES]),
@@ -141,6 +142,7 @@ class Failures(Case):
                 (CHAT, edited(lambda events: [*events[:-3], events[-1]])),
                 (CHAT, edited(lambda events: events[-1:])),
                 (CHAT, edited(lambda events: [*events[:-1], OF_OTHER_INDEX, events[-1]])),
+                (CHAT, edited(lambda events: [*events[:-2], OF_OTHER_INDEX, usage, events[-1]])),
                 (CHAT, edited(lambda events: [events[0], events[1][:20]])),
                 (CHAT, inserted(event({"error": {"message": "no"}}, False))),
                 (CHAT, inserted(b"data: {broken\n\n")),

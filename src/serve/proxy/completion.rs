@@ -158,7 +158,10 @@ impl Progress {
                 let index = choice["index"].as_u64().unwrap_or(0);
                 let is_finished = self.choices.entry(index).or_default();
                 *is_finished |= has_finished;
-                self.is_within_choice = !*is_finished;
+                // The usage may come with an empty piece of any index.
+                if has_finished || json["usage"].is_null() {
+                    self.is_within_choice = !*is_finished;
+                }
             }
         }
         let name = field("event:").next();

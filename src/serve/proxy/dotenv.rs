@@ -167,8 +167,9 @@ mod tests {
         assert!(matches!(dotenv.find("A"), Found::Unclear(_)));
         assert!(matches!(dotenv.find("B"), Found::One(it) if it.value == "own"));
         // The command also names a file outside of the repository.
-        let dotenv = Dotenv::read(&[app.join(".."), source], &[], &[]);
+        let dotenv = Dotenv::read(&[app.join(".."), source.clone()], &[], &[]);
         assert!(matches!(dotenv.find("A"), Found::Unclear(_)));
+        let dotenv = Dotenv::read(&[source], &[], &[]);
         fs::write(app.join("src/.git"), "gitdir: ../.git/modules/src").unwrap();
         assert!(matches!(dotenv.find("B"), Found::Unclear(_)));
         fs::write(app.join(".gitmodules"), "[submodule \"src\"]\n\tpath = src\n").unwrap();
