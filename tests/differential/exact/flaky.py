@@ -116,6 +116,25 @@ class Flaky(Case):
         self.prepare("rm gates/a.log; echo late > gates/cause")
         self.assertIn("ended differently", self.observed("./job").stderr)
 
+    def test_a_command_is_around_a_flaky_one_that_removes_a_directory(self):
+        job = sh("rm -rf build", "test ! -e gates/fail")
+        self.checkout({"job": job, "outer": sh("$RUN ./job")})
+        for line, command in [("touch gates/fail", "./job"), ("rm gates/fail", "./job"),
+                              ("true", "./outer"), ("touch gates/fail", "./outer")]:
+            self.prepare(f"mkdir -p build/old; echo > build/old/a; {line}")
+            done = self.observed(command)
+        self.assertNotEqual(done.status, 0, done)
+
+    def test_an_edit_of_a_file_that_a_run_has_made_is_another_version(self):
+        job = sh("test -e config || cp title config", "grep -q safe config || test ! -e gates/fail")
+        self.checkout({"job": job})
+        for _ in range(2):
+            self.passes("./job")
+        self.prepare("touch gates/fail")
+        self.assertNotEqual(self.observed("--fresh ./job").status, 0)
+        self.write({"config": "safe\n"})
+        self.assertEqual([self.passes("./job").is_replayed for _ in range(2)], [False, True])
+
     def test_the_failure_leaves_a_dump_where_a_pass_lists(self):
         crash = "test ! -e gates/fail || { sleep 0.02; echo > dump; exit 1; }"
         self.checkout({"job": sh("mkdir -p out", crash, "cat tit*")})

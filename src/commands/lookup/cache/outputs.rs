@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::DirEntry;
+use std::fs::{DirEntry, Metadata};
 use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
 
@@ -92,10 +92,20 @@ impl Outputs {
     /// Makes the listings leave out all that runs may have put there: what a known one has made or
     /// has left out itself, and what was written since `began`, such as the dump of a crash. They
     /// are taken anew. Without them, nothing might tell this project from another.
-    pub(super) fn unlisted(&self, inputs: Inputs, dirs: &BaseDirs, began: SystemTime) -> Inputs {
+    pub(super) fn unlisted(
+        &self,
+        mut inputs: Inputs,
+        dirs: &BaseDirs,
+        began: SystemTime,
+    ) -> Inputs {
         let is_listing = |input: &Input| input.kind == Kind::Listing && !input.is_outside();
         let is_written =
             |it: &DirEntry| it.metadata().and_then(|it| it.modified()).ok() >= Some(began);
+        // Of a directory that the run has removed or replaced, nothing is left to take.
+        let has_stayed = |dir: Metadata| dir.created().ok() < Some(began);
+        inputs.retain(|input, _| {
+            !is_listing(input) || dirs.path(input.subject()).metadata().is_ok_and(has_stayed)
+        });
         let mut of_runs: Vec<_> = self.names().cloned().collect();
         for listing in inputs.keys().filter(|it| is_listing(it)) {
             let dir = dirs.path(listing.subject());

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::Cache;
-use crate::commands::key::input::{Inputs, Kind};
+use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::lookup::failures::{self, Comparison, Environment};
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::reasons::unreplayable::Unreplayable;
@@ -94,8 +94,13 @@ impl Cache<'_> {
         }
         let list: Vec<_> = inputs.keys().cloned().collect();
         let (found, mut start) = (inputs.clone().into_iter().collect(), self.start.knowing_all());
-        // It may have become flaky before any run had made these.
-        self.outputs.names().for_each(|name| start.note_made(name));
+        // It may have become flaky before any run had made these. What it reads still counts.
+        for name in self.outputs.names() {
+            let is_read = inputs.contains_key(&Input::new(Kind::State, name));
+            if !(is_read && self.question.dirs.path(name).is_file()) {
+                start.note_made(name);
+            }
+        }
         let mut comparison = Comparison::new(self.host, &self.question.dirs, &self.refuted);
         let environment = Environment::of(self.question);
         match Box::pin(comparison.objection(&start, &list, &found, environment)).await? {
