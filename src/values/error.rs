@@ -93,9 +93,9 @@ impl EvalError {
             }
             Self::Limit(_) => "raise the limit or give the program less to do",
             Self::NotHeld { why: NotHeld::Retracted, .. } => {
-                "its answer was retracted; leave out --cached-only to compute it again"
+                "its answer was retracted; a run without --cached-only computes it again"
             }
-            Self::NotHeld { .. } => "check the id, or leave out --cached-only to compute it",
+            Self::NotHeld { .. } => "check the id; a run without --cached-only computes it",
             Self::InputMissing(_) => "pass the bytes themselves with --input",
             Self::Busy { .. } => "try again in a moment",
             Self::Closed => "start the node again with `evalmesh up`",

@@ -294,6 +294,13 @@ fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
             None => aliases.push((alias, *fingerprint)),
         }
     }
+    for (input, fingerprint) in &inputs {
+        if let Some((path, alias)) = input.alias_of_permission(dirs)
+            && !install_dirs.iter().any(|dir| path.starts_with(dir))
+        {
+            aliases.push((alias, *fingerprint));
+        }
+    }
     inputs.extend(aliases);
     let copies = used_dirs.into_iter().filter_map(|dir| Input::other_copy(dir, dirs));
     inputs.extend(copies.map(|input| input.now(dirs)));

@@ -293,6 +293,7 @@ impl Watcher<'_> {
     fn note_new_cache(&mut self, from: &Path, to: &Path) {
         let is_made_by_tool = self.is_owner() && self.is_new(from);
         if is_made_by_tool
+            && is_draft_of_cargo(from, to)
             && self.rules.built_cache_root(to) == Some(to)
             && let Some(accessed) = self.accessed.get_mut(from)
         {
@@ -427,6 +428,17 @@ impl Watcher<'_> {
             self.non_symlinks.clear();
         }
     }
+}
+
+/// Whether a directory is one that cargo has made to become `target`: it has that name with six
+/// more letters or digits, and holds only the tag that keeps it out of backups. Any other name may
+/// be a fixed one, at which an interrupted run leaves something in the next one's way.
+fn is_draft_of_cargo(dir: &Path, target: &Path) -> bool {
+    let target = target.as_os_str().as_encoded_bytes();
+    let suffix = dir.as_os_str().as_encoded_bytes().strip_prefix(target);
+    suffix.is_some_and(|it| it.len() == 6 && it.iter().all(u8::is_ascii_alphanumeric))
+        && fs::read_dir(dir).is_ok_and(|entries| entries.count() == 1)
+        && fs::read_to_string(dir.join("CACHEDIR.TAG")).is_ok_and(|it| it.contains("by cargo"))
 }
 
 /// Whether this process has write permission for a file or directory.

@@ -1,6 +1,8 @@
 """A tool's own cache is warm, damaged, or cannot be written."""
 
+import re
 import sys
+from shutil import which
 
 from .support import EVALMESH, RUST_DELAY, Case, crate, needs, sh, write
 
@@ -13,7 +15,14 @@ checks = ["*"]
 hit_marks = ["(cached)"]
 caches = [{ paths = ["**/.runner"] }]
 """
-OBEYING_MODES = "setpriv --bounding-set=-dac_override"
+WRAPPER = f"#!{sys.executable}" + """
+import os, sys
+if not os.path.exists("target"):
+    os.mkdir("{draft}")
+    os.rename("{draft}", "target")
+os.execv("{cargo}", ["cargo", *sys.argv[1:]])
+"""
+OBEYING_MODES = "setpriv --bounding-set=-dac_override,-dac_read_search"
 
 
 class Caches(Case):
@@ -87,6 +96,43 @@ std::fs::write("out/a", "").unwrap(); std::fs::remove_file("out/a").unwrap() }}"
         self.passes("cargo test -q", under=OBEYING_MODES)
         self.prepare("chmod 555 out")
         self.assert_fails_as_bare("cargo test -q", under=OBEYING_MODES)
+
+    @needs("cargo", "root", "setpriv")
+    def test_target_cannot_be_entered(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        self.passes("cargo check -q", under=OBEYING_MODES)
+        self.prepare("chmod 644 target")
+        self.assert_fails_as_bare("cargo check -q", under=OBEYING_MODES)
+
+    @needs("cargo")
+    def test_the_target_beside_another_checkout_is_a_broken_link(self):
+        files = crate({"src/lib.rs": "", ".cargo/config.toml": 'build.target-dir = "../built"\n'})
+        for tree, is_replayed in [("one", False), ("two", True)]:
+            self.checkout(files, f"{tree}/app")
+            self.assertEqual(self.passes("cargo check -q").is_replayed, is_replayed)
+        self.prepare("ln -s gone/built ../built")
+        self.assert_fails_as_bare("cargo check -q")
+
+    @needs("cargo")
+    def test_a_wrapper_makes_target_under_a_fixed_name(self):
+        for draft in ["target.tmp", "targetseeded"]:
+            write(self.base, {"bin/cargo": WRAPPER.format(draft=draft, cargo=which("cargo"))})
+            self.checkout(crate({"src/lib.rs": ""}), draft)
+            path = f"{self.base}/bin:{self.env['PATH']}"
+            self.passes("cargo check -q", PATH=path)
+            self.prepare("rm -r target")
+            self.assertTrue(self.passes("cargo check -q", PATH=path).is_replayed)
+            self.prepare(f"mkdir {draft}")
+            self.assert_fails_as_bare("cargo check -q", PATH=path)
+
+    @needs("cargo")
+    def test_the_random_name_under_which_cargo_makes_target_is_no_input(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        self.passes("cargo check -q")
+        answer = re.search("[0-9a-f]{64}", self.passes("--explain cargo check -q").stdout)[0]
+        inputs = self.prepare(f'"$EVALMESH" explain --format json {answer}')
+        self.assertIn("src/lib.rs", inputs)
+        self.assertNotRegex(inputs, r"\btarget[0-9A-Za-z]{6}\b")
 
     @needs("cargo")
     def test_a_nested_run_that_hits_needs_its_target(self):

@@ -5,9 +5,11 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use rustix::fs::{Access, access};
+
 use super::{
     CAPTURE, EXCLUSIONS, HOME, HOST_NAME, IGNORED_SIGNALS, INDEX, INPUT_WIDTH, Input, KERNEL,
-    KERNEL_SETTING, MODIFIED, MOUNT, NAMED_PARENTS, ONE_MOUNT, OTHER_COPY, OUTPUT_FILE,
+    KERNEL_SETTING, Kind, MODIFIED, MOUNT, NAMED_PARENTS, ONE_MOUNT, OTHER_COPY, OUTPUT_FILE,
     OUTPUT_WIDTH, OVERWRITTEN, PARENT, PROCESSOR, SANDBOX, USABLE_CACHE, WAY_IN, WAY_OUT,
     WORKSPACE, WORKSPACE_BY_NAME, WRITABLE, encoded_time, entry_modified, two_paths,
 };
@@ -112,6 +114,20 @@ impl Input {
     pub(crate) fn as_writable(&self, dirs: &BaseDirs) -> Option<PathBuf> {
         self.name.strip_prefix(WRITABLE.as_bytes()).map(|name| dirs.path(name))
     }
+
+    /// For what a command may do at a path near the workspace: that path, and the same input for
+    /// the path's [`Input::relative_alias`].
+    pub(crate) fn alias_of_permission(&self, dirs: &BaseDirs) -> Option<(PathBuf, Self)> {
+        if self.kind != Kind::Machine {
+            return None;
+        }
+        let (words, name) = [MOUNT, OVERWRITTEN, USABLE_CACHE, WRITABLE]
+            .into_iter()
+            .find_map(|words| Some((words, self.name.strip_prefix(words.as_bytes())?)))?;
+        let relative = Self::new(Kind::Existence, name.to_owned()).relative_alias(dirs)?;
+        let alias = Self::new(Kind::Machine, [words.as_bytes(), &relative.name].concat());
+        Some((dirs.path(name), alias))
+    }
 }
 
 /// What decides whether a file can be written at a path, or in it. The default is that of a missing
@@ -121,24 +137,26 @@ pub(super) struct Writable {
     is_dir: bool,
     /// A broken link is refused too.
     is_refused: bool,
+    /// A directory that cannot be entered, as after `chmod 644`.
+    is_closed: bool,
 }
 
 impl Writable {
     fn at(path: &Path) -> Self {
-        let is_refused = path.symlink_metadata().is_ok()
-            && rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err();
-        Self { is_dir: path.is_dir(), is_refused }
+        let is_dir = path.is_dir();
+        let is_refused = path.symlink_metadata().is_ok() && access(path, Access::WRITE_OK).is_err();
+        Self { is_dir, is_refused, is_closed: is_dir && access(path, Access::EXEC_OK).is_err() }
     }
 
     pub(super) fn encoded(&self) -> Vec<u8> {
-        vec![self.is_dir.into(), self.is_refused.into()]
+        vec![self.is_dir.into(), u8::from(self.is_refused) | u8::from(self.is_closed) << 1]
     }
 }
 
 /// Whether a directory is writable, or else the nearest parent that it would be made in.
 fn is_usable_cache(dir: &Path) -> bool {
     let nearest = dir.ancestors().find(|it| it.symlink_metadata().is_ok());
-    nearest.map(Writable::at).is_some_and(|it| it.is_dir && !it.is_refused)
+    nearest.map(Writable::at).is_some_and(|it| it.is_dir && !it.is_refused && !it.is_closed)
 }
 
 /// The [`width`] of stdout and stderr.
