@@ -44,7 +44,7 @@ use tracing::debug;
 
 pub(crate) use self::config::project::{Project, SettingsError};
 use self::execute::{Execution, execute};
-pub(crate) use self::key::identity::tight_limit;
+pub(crate) use self::key::identity::{repeated_variable, tight_limit};
 use self::key::input::Inputs;
 pub(crate) use self::key::locations::is_plain;
 pub(crate) use self::key::question::{NESTED_RUN_VAR, Question, TurnOptions};

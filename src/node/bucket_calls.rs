@@ -18,7 +18,9 @@ pub(crate) const MEMO_ENTRY_POINT: &str = "evalmesh run";
 /// job for one that only reads.
 #[cfg(feature = "cli")]
 pub(crate) fn withhold_key(command: &mut std::process::Command) {
-    if std::env::var_os(BUCKET_KEY_VAR).is_some_and(|it| !it.is_empty()) {
+    // Any change makes the standard library rebuild the environment, with one value for each name.
+    let Some(key) = std::env::var_os(BUCKET_KEY_VAR) else { return };
+    if !key.is_empty() {
         command.env(KEY_WITHHELD_VAR, "1");
     }
     command.env_remove(BUCKET_KEY_VAR);

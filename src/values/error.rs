@@ -93,7 +93,7 @@ impl EvalError {
             }
             Self::Limit(_) => "raise the limit or give the program less to do",
             Self::NotHeld { why: NotHeld::Retracted, .. } => {
-                "its answer was retracted; a run without --cached-only computes it again"
+                "a run without --cached-only computes it again"
             }
             Self::NotHeld { .. } => "check the id; a run without --cached-only computes it",
             Self::InputMissing(_) => "pass the bytes themselves with --input",

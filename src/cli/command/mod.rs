@@ -197,7 +197,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         ended.unwrap_or_else(|| run_unobserved(argv, timeout, &withheld))
     };
     // A run under such a limit replaces no answer, so none may be used there either.
-    let limit = commands::tight_limit().filter(|_| !options.forget).map(Unobserved::Limit);
+    let limit = Unobserved::inherited().filter(|_| !options.forget);
     let question = cacheable(question, is_nested, invocation.has_own_terms());
     let mut question = match question.and_then(|question| limit.map_or(Ok(question), Err)) {
         Ok(question) => question,
@@ -495,8 +495,8 @@ fn try_to_observe_build(
     if let Some(obstacle) = observe::obstacle() {
         return Err(Unobserved::Obstacle(obstacle));
     }
-    if let Some(limit) = commands::tight_limit() {
-        return Err(Unobserved::Limit(limit));
+    if let Some(why) = Unobserved::inherited() {
+        return Err(why);
     }
     let store = Store::find(node, &question.dirs.workspace)?;
     let data_dir = store.dir.clone();

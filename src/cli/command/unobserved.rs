@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::NOT_ON_PATH;
 use crate::cli::{Failure, exit};
-use crate::commands::{NESTED_RUN_VAR, RunError, agents, find_program, without_shims};
+use crate::commands::{
+    NESTED_RUN_VAR, RunError, agents, find_program, repeated_variable, tight_limit, without_shims,
+};
 use crate::observe::{self, Obstacle};
 
 /// "It" is the command.
@@ -24,6 +26,8 @@ pub(super) enum Unobserved {
     OwnTerms,
     #[error("`{0}` leaves evalmesh too little room")]
     Limit(&'static str),
+    #[error("its environment has two values of {}", .0.display())]
+    RepeatedVariable(OsString),
     #[error("it cannot be observed here: {0}")]
     Obstacle(Obstacle),
     /// There is no runtime or no node, or the directory or the settings cannot be read.
@@ -31,6 +35,13 @@ pub(super) enum Unobserved {
     Failure(Failure),
     #[error(transparent)]
     Run(#[from] RunError),
+}
+
+impl Unobserved {
+    /// What this process has inherited that keeps all commands from being observed.
+    pub(super) fn inherited() -> Option<Self> {
+        tight_limit().map(Self::Limit).or_else(|| repeated_variable().map(Self::RepeatedVariable))
+    }
 }
 
 impl From<Failure> for Unobserved {

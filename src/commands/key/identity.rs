@@ -1,5 +1,7 @@
 //! The attributes of a process, beside its variables, that change what programs do.
 
+use std::collections::HashMap;
+use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -67,6 +69,10 @@ impl Identity {
 
     pub(crate) fn add_to(self, variables: &mut Variables) {
         variables.add_setting("umask", &self.umask.to_le_bytes());
+        // Such a command is never recorded, so this keeps all verdicts from it.
+        if repeated_variable().is_some() {
+            variables.add_setting("a repeated variable", &[]);
+        }
         variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
         // `nohup` and `&` ignore other signals. Those count only for failures.
         for (signal, name) in [(libc::SIGPIPE, "SIGPIPE"), (libc::SIGCHLD, "SIGCHLD")] {
@@ -87,6 +93,16 @@ impl Identity {
             }
         }
     }
+}
+
+/// A variable that this process has got with two values. `getenv` finds the first and a shell the
+/// last, so only the unchanged environment gives each program what it would have without evalmesh.
+pub(crate) fn repeated_variable() -> Option<OsString> {
+    let mut seen = HashMap::new();
+    let mut variables = std::env::vars_os();
+    variables.find_map(|(name, value)| {
+        (*seen.entry(name.clone()).or_insert_with(|| value.clone()) != value).then_some(name)
+    })
 }
 
 /// The limit that would keep this process from observing, recording or restoring an answer.

@@ -284,7 +284,7 @@ impl Input {
                 variables::fingerprint(Some(&search_path::current().text()), dirs)
             }
             Kind::Variable => variables::fingerprint(std::env::var_os(&*text()).as_ref(), dirs),
-            Kind::Machine => of_property(&machine_property(&text(), dirs)),
+            Kind::Machine => of_property(&machine::value(&self.name, dirs)),
             Kind::Order => {
                 let times = self.as_order(dirs).map(|paths| paths.map(|path| modified(&path)));
                 of_order(matches!(times, Some([Some(source), Some(built)]) if source > built))

@@ -276,6 +276,13 @@ fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
         None => question.install_dirs(),
     };
     let (mut aliases, mut used_dirs) = (Vec::new(), BTreeSet::new());
+    let mut add = |path: &Path, alias: Input, fingerprint| match install_dirs
+        .iter()
+        .find(|dir| path.starts_with(dir))
+    {
+        Some(dir) => used_dirs.extend([dir]),
+        None => aliases.push((alias, fingerprint)),
+    };
     for (input, fingerprint) in inputs.iter().filter(|(input, _)| input.is_path()) {
         let Some(alias) = input.relative_alias(dirs) else { continue };
         // A search through all parents has an input of its own, which holds at any depth.
@@ -288,17 +295,11 @@ fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
         {
             continue;
         }
-        let path = dirs.path(&input.name);
-        match install_dirs.iter().find(|dir| path.starts_with(dir)) {
-            Some(dir) => used_dirs.extend([dir]),
-            None => aliases.push((alias, *fingerprint)),
-        }
+        add(&dirs.path(&input.name), alias, *fingerprint);
     }
     for (input, fingerprint) in &inputs {
-        if let Some((path, alias)) = input.alias_of_permission(dirs)
-            && !install_dirs.iter().any(|dir| path.starts_with(dir))
-        {
-            aliases.push((alias, *fingerprint));
+        if let Some((path, alias)) = input.alias_of_permission(dirs) {
+            add(&path, alias, *fingerprint);
         }
     }
     inputs.extend(aliases);

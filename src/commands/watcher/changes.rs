@@ -10,6 +10,8 @@
 use std::fs;
 use std::path::Path;
 
+use rustix::fs::{Access, access};
+
 use super::{ChangedPath, Exposure, Watcher, exists, is_real_dir};
 use crate::commands::config::profile::Contents;
 use crate::commands::key::confinement;
@@ -241,6 +243,10 @@ impl Watcher<'_> {
     /// Makes inputs of what keeps the command from changing a path.
     fn track_refusal(&mut self, path: &Path) {
         self.track_access(path, Exposure::Metadata);
+        // Unlike its mode, this is compared for the parents of another checkout too.
+        if self.question.dirs.workspace.starts_with(path) {
+            self.add_other_input(Input::writable(path, &self.question.dirs));
+        }
         if confinement::is_mounted_read_only(path) {
             self.add_other_input(Input::mount(path, &self.question.dirs));
         }
@@ -441,9 +447,10 @@ fn is_draft_of_cargo(dir: &Path, target: &Path) -> bool {
         && fs::read_to_string(dir.join("CACHEDIR.TAG")).is_ok_and(|it| it.contains("by cargo"))
 }
 
-/// Whether this process has write permission for a file or directory.
+/// Whether this process may write to a file, or add entries to a directory.
 fn may_write(path: &Path) -> bool {
-    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
+    let enter = if path.is_dir() { Access::EXEC_OK } else { Access::empty() };
+    access(path, Access::WRITE_OK | enter).is_ok()
 }
 
 fn is_nonempty_dir(path: &Path) -> bool {

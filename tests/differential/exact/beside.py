@@ -1,6 +1,6 @@
 """Files outside a checkout are found by way of its place, or lead back into it."""
 
-from .support import Case, crate, needs, sh, write
+from .support import OBEYING_MODES, Case, crate, needs, sh, write
 
 PRINT = """#include "name.h"
 int puts(const char *);
@@ -122,3 +122,42 @@ format!("include_bytes!({path:?})").parse().unwrap() }\n""",
         digest = "sha256sum target/debug/build/blob/*/out/libblob-*.rlib"
         ours = self.prepare(digest)
         self.assertEqual(ours, self.prepare(f"rm -r target; cargo build -q --offline; {digest}"))
+
+    def check_in_second_tree(self, files, command, damage, under=OBEYING_MODES):
+        for tree, is_replayed in [("one", False), ("two", True)]:
+            write(self.base / tree, {"scratch/kept": ""})
+            self.checkout(files, f"{tree}/app")
+            self.assertEqual(self.passes(command, under=OBEYING_MODES).is_replayed, is_replayed)
+        self.prepare(damage)
+        self.assert_fails_as_bare(command, under=under)
+
+    @needs("root", "setpriv")
+    def test_the_parent_of_another_checkout_is_read_only(self):
+        job = sh("echo > ../probe && rm ../probe")
+        self.check_in_second_tree({"job": job}, "./job", "chmod 555 ..")
+
+    @needs("root", "setpriv")
+    def test_the_parent_of_another_checkout_is_not_read_only(self):
+        self.checkout({"job": sh("! mkdir ../probe 2> /dev/null")}, "one/app")
+        self.prepare("chmod 555 ..")
+        self.passes("./job", under=OBEYING_MODES)
+        self.checkout({"job": self.read("job")}, "two/app")
+        self.assertNotEqual(self.observed("./job", under=OBEYING_MODES).status, 0)
+
+    @needs("root", "setpriv", "unshare")
+    def test_the_neighbor_of_another_checkout_is_on_another_mount(self):
+        job = sh("set -e", "echo > ../scratch/a", "ln ../scratch/a b", "rm b ../scratch/a")
+        under = """unshare --mount sh -c 'mount --bind ../scratch ../scratch && exec "$@"' sh"""
+        self.check_in_second_tree({"job": job}, "./job", "true", under)
+
+    @needs("cargo", "root", "setpriv")
+    def test_a_variable_calls_the_place_of_target_installed(self):
+        files = crate({"src/lib.rs": "", ".cargo/config.toml": 'build.target-dir = "../built"\n'})
+        for tree in ["one", "two"]:
+            self.checkout(files, f"{tree}/app")
+            self.prepare("mkdir ../built")
+            options = {"under": OBEYING_MODES, "BUILD_ROOT": f"{self.here}/../built"}
+            if tree == "one":
+                self.passes("cargo check -q", **options)
+        self.prepare("chmod 555 ../built")
+        self.assert_fails_as_bare("cargo check -q", **options)

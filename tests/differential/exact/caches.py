@@ -4,7 +4,7 @@ import re
 import sys
 from shutil import which
 
-from .support import EVALMESH, RUST_DELAY, Case, crate, needs, sh, write
+from .support import EVALMESH, OBEYING_MODES, RUST_DELAY, Case, crate, needs, sh, write
 
 # Like `go test`, it does not notice what a test has read through another program.
 RUNNER = sh("""if [ -e .runner/passed ]; then echo "ok (cached)"; exit; fi
@@ -22,7 +22,6 @@ if not os.path.exists("target"):
     os.rename("{draft}", "target")
 os.execv("{cargo}", ["cargo", *sys.argv[1:]])
 """
-OBEYING_MODES = "setpriv --bounding-set=-dac_override,-dac_read_search"
 
 
 class Caches(Case):
@@ -103,6 +102,25 @@ std::fs::write("out/a", "").unwrap(); std::fs::remove_file("out/a").unwrap() }}"
         self.passes("cargo check -q", under=OBEYING_MODES)
         self.prepare("chmod 644 target")
         self.assert_fails_as_bare("cargo check -q", under=OBEYING_MODES)
+
+    @needs("root", "setpriv")
+    def test_a_directory_can_be_entered_again(self):
+        self.checkout({"out/kept": "", "job": sh("! (echo > out/a) 2> /dev/null")})
+        self.prepare("chmod 644 out")
+        self.passes("./job", under=OBEYING_MODES)
+        self.prepare("chmod 755 out")
+        done = self.observed("./job", under=OBEYING_MODES)
+        self.assertEqual(done.status, 1)
+        self.assertNotIn("ended differently", done.stderr)
+
+    @needs("root", "setpriv")
+    def test_a_directory_whose_name_is_no_text_becomes_read_only(self):
+        name = r"$(printf 'caf\351')"
+        self.checkout({"job": sh("exec 2> /dev/null", f"echo > {name}/a && rm {name}/a")})
+        self.prepare(f"mkdir {name}")
+        self.passes("./job", under=OBEYING_MODES)
+        self.prepare("chmod 555 caf*")
+        self.assert_fails_as_bare("./job", under=OBEYING_MODES)
 
     @needs("cargo")
     def test_the_target_beside_another_checkout_is_a_broken_link(self):

@@ -23,6 +23,8 @@ LIMIT_SECONDS = 180
 # Tests and build scripts that end sooner than this may be too short to be parts.
 RUST_DELAY = "std::thread::sleep(std::time::Duration::from_millis(60));"
 SHELL_DELAY = "sleep 0.06"
+# Under this, root is refused what the mode of a file refuses.
+OBEYING_MODES = "setpriv --bounding-set=-dac_override,-dac_read_search"
 
 
 def sh(*lines):

@@ -6,6 +6,15 @@ OPTIONAL_HEADER = {
     "app.c": "int main(void) {\n#if __has_include(<extra.h>)\nreturn 7;\n#endif\n}\n",
     "Makefile": "app: app.c\n\tcc app.c -o app\n",
 }
+TWICE = """#include <unistd.h>
+extern char **environ;
+int main(int count, char **words) {
+    char *all[1000] = {"A=first", "A=last"};
+    for (int i = 0; environ[i]; i++) all[i + 2] = environ[i];
+    return execve(words[1], words + 1, all);
+}
+"""
+GET = "#include <stdio.h>\n#include <stdlib.h>\nint main(void) { puts(getenv(\"A\")); }\n"
 
 
 class Variables(Case):
@@ -266,3 +275,13 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
         done = self.passes("sh -c 'cat /proc/1/status; sh job'", STRICT="1")
         self.assertIn("not cached", done.stderr)
         self.assertIn("does not list them: STRICT", done.stderr)
+
+    @needs("cc")
+    def test_a_variable_has_two_values(self):
+        self.checkout({"twice.c": TWICE, "get.c": GET})
+        self.prepare("cc twice.c -o twice; cc get.c -o get")
+        self.passes("./get", A="last")
+        done = self.passes("./get", under="./twice")
+        self.assertEqual(done.stdout, self.bare("./get", under="./twice").stdout)
+        self.assertIn("two values of A", done.stderr)
+        self.assertFalse(self.is_green("./get", under="./twice"))
