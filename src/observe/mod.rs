@@ -130,6 +130,9 @@ pub(crate) enum Access {
     Stat,
     /// Queries metadata without following a final symlink (`lstat`).
     LinkStat,
+    /// A `Stat` that also depends on whether it may write there: `access` with `W_OK`, or making a
+    /// file without a name in a directory (`O_TMPFILE`).
+    Writability,
     /// Opens it for reading.
     Read,
     /// Executes it, directly or as the interpreter or dynamic loader of another program.
@@ -343,6 +346,8 @@ pub(crate) enum NoStandIn {
     Renamed,
     #[error("{0} is set, which would also change how evalmesh is loaded in its place")]
     LoaderVariable(String),
+    #[error("its environment has two values of {0}")]
+    RepeatedVariable(String),
     #[error("a debugger or tracer is attached to it")]
     Traced,
     #[error("it has another user, root directory or namespace")]
@@ -538,6 +543,15 @@ pub(crate) fn capture(
 /// streams, and an ignored `SIGPIPE`.
 pub(crate) fn restore_startup_state(command: &mut std::process::Command) {
     system::restore_startup_state(command);
+}
+
+/// A variable that has two values. `getenv` finds the first and a shell the last, so only the
+/// unchanged environment gives each program what it would have without evalmesh.
+pub(crate) fn repeated_variable(env: &[(OsString, OsString)]) -> Option<&OsString> {
+    let mut seen = std::collections::HashMap::with_capacity(env.len());
+    let mut differing =
+        env.iter().filter(|(name, value)| *seen.entry(name).or_insert(value) != value);
+    differing.next().map(|(name, _)| name)
 }
 
 /// Ends this process with the signal that has ended a command. A shell stops a loop or script after

@@ -35,7 +35,7 @@ impl Change {
 
     /// The lines that differ. Those around them are left out, since settings may have secrets.
     pub(super) fn diff(&self) -> String {
-        let [old, new] = [&self.old, &self.new].map(|it| Vec::from_iter(it.split_inclusive('\n')));
+        let [old, new] = [&self.old, &self.new].map(|it| lines(it));
         // `TextDiff` would add all algorithms of `similar` to the binary, which is 0.7 MB.
         let mut hook = Replace::new(Capture::new());
         let Ok(()) =
@@ -43,8 +43,8 @@ impl Change {
         let edits = hook.into_inner().into_ops();
         let all = edits.iter().flat_map(|edit| edit.iter_changes(&old, &new));
         let changed = all.filter(|line| line.tag() != ChangeTag::Equal);
-        let lines = changed.map(|it| format!("  {} {}\n", it.tag(), it.value().trim_end()));
-        printable(&lines.collect::<Vec<_>>().concat())
+        let shown = changed.map(|it| format!("  {} {}\n", it.tag(), it.value().trim_end()));
+        printable(&shown.collect::<Vec<_>>().concat())
     }
 
     /// Makes all changes, or none.
@@ -84,4 +84,25 @@ fn put(path: &Path, text: &str) -> io::Result<()> {
     let is_empty_json = text.is_empty() && path.extension().is_some_and(|it| it == "json");
     fs::create_dir_all(dir)?;
     crate::cli::command::init::write(path, if is_empty_json { "{}\n" } else { text })
+}
+
+/// The lines of a text with their ends, which may also be a carriage return alone.
+fn lines(mut text: &str) -> Vec<&str> {
+    let mut lines = Vec::new();
+    while !text.is_empty() {
+        let end =
+            text.find(['\r', '\n']).map(|at| at + 1 + usize::from(text[at..].starts_with("\r\n")));
+        let line;
+        (line, text) = text.split_at(end.unwrap_or(text.len()));
+        lines.push(line);
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_line_has_any_of_the_three_ends() {
+        assert_eq!(super::lines("a\rb\r\n\nc"), ["a\r", "b\r\n", "\n", "c"]);
+    }
 }

@@ -33,7 +33,7 @@ pub(super) fn run_nested(
     if options.local {
         commands::nested::mark_local();
     }
-    if invocation.has_own_terms() {
+    if invocation.has_own_terms() || commands::repeated_variable().is_some() {
         return None;
     }
     let withheld = commands::embedded::withheld_variables(Path::new(".")).ok()?;

@@ -1,9 +1,10 @@
 //! The attributes of a process, beside its variables, that change what programs do.
 
-use std::collections::HashMap;
 use std::ffi::OsString;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit};
@@ -95,14 +96,20 @@ impl Identity {
     }
 }
 
-/// A variable that this process has got with two values. `getenv` finds the first and a shell the
-/// last, so only the unchanged environment gives each program what it would have without evalmesh.
+/// Whether this process is refused the content of a file. The usual modes take no system call.
+pub(crate) fn is_unreadable(path: &Path, metadata: &Metadata) -> bool {
+    const READ_BY_ALL: u32 = 0o444;
+    const READ_BY_OWNER: u32 = 0o400;
+    static USER: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
+    let needed = if metadata.uid() == *USER { READ_BY_OWNER } else { READ_BY_ALL };
+    metadata.is_file()
+        && metadata.mode() & needed != needed
+        && rustix::fs::access(path, rustix::fs::Access::READ_OK).is_err()
+}
+
+/// The [`observe::repeated_variable`] of this process.
 pub(crate) fn repeated_variable() -> Option<OsString> {
-    let mut seen = HashMap::new();
-    let mut variables = std::env::vars_os();
-    variables.find_map(|(name, value)| {
-        (*seen.entry(name.clone()).or_insert_with(|| value.clone()) != value).then_some(name)
-    })
+    observe::repeated_variable(&std::env::vars_os().collect::<Vec<_>>()).cloned()
 }
 
 /// The limit that would keep this process from observing, recording or restoring an answer.

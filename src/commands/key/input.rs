@@ -22,7 +22,7 @@ pub(crate) use self::machine::{machine_property, output_widths};
 pub(crate) use self::tree::{matching, walk};
 use super::locations::{Location, portable_text};
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::{package_scope, search_path, variables};
+use super::{identity, package_scope, search_path, variables};
 use crate::commands::config::patterns::Glob;
 use crate::compact::CollectMap;
 use crate::id::Digest;
@@ -467,6 +467,8 @@ pub(crate) fn of_state(path: &Path) -> Digest {
 pub(crate) fn of_entry(path: &Path, entry: &io::Result<fs::Metadata>) -> Digest {
     match entry {
         Ok(metadata) if metadata.len() > MAX_HASHED_BYTES => of_stamp(path),
+        // A command can still ask for its size, move it, append to it, or make it readable.
+        Ok(metadata) if identity::is_unreadable(path, metadata) => of_stamp(path),
         Ok(metadata) => state::of_entry(path, metadata),
         Err(error) => state::of_failure(error),
     }

@@ -20,7 +20,7 @@ use super::locations::{is_plain, portable_text};
 use super::search_path::{self, SearchPath};
 use super::streams::Streams;
 use super::variables::{self, JOBSERVER, LAYOUT, SHELL_VARIABLES, UNLISTED_VARIABLES, Variables};
-use super::{software, way};
+use super::{confinement, software, way};
 use crate::commands::agents;
 use crate::commands::config::built_in;
 use crate::commands::config::part::{Part, PartKind, PartRule, TestFile};
@@ -479,6 +479,9 @@ fn add_way(variables: &mut Variables, env: &[(OsString, OsString)], cwd: &Path, 
 fn add_place(variables: &mut Variables, dirs: &BaseDirs) {
     if let Some(acl) = identity::default_acl(&dirs.workspace) {
         variables.add_setting("the project's default ACL", &acl);
+    }
+    if confinement::is_mounted_without_exec(&dirs.workspace) {
+        variables.add_setting("a project that is mounted with noexec", &[]);
     }
     // A path that tools would escape could be neither found nor rewritten, and a script that lacks
     // quotes fails only there.

@@ -132,6 +132,9 @@ impl<'a> Plan<'a> {
                 plan.untouched.push(path);
             }
         }
+        if let Some(dir) = plan.read_only_dir() {
+            return Err(Unreplayable::Special(dir.strip_prefix(workspace).unwrap_or(dir).into()));
+        }
         match plan.without_parent_dir().or_else(|| plan.unemptied_dir()) {
             Some(change) => Err(Unreplayable::Changed(name_of(change))),
             None => Ok(plan),
@@ -234,6 +237,18 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// A directory that refuses an entry which is to be removed or made in it. The command may have
+    /// lifted that for a while, as `chmod -R u+w` does before `rm -r`. Files are tried by `stage`.
+    fn read_only_dir(&self) -> Option<&Path> {
+        let changes_entry = |(path, change): &(&PathBuf, &&Change)| match change.entry {
+            Entry::File(_) => false,
+            Entry::Directory { .. } => path.is_symlink() || !path.is_dir(),
+            Entry::Symlink(_) | Entry::Removed => true,
+        };
+        let changed = self.pending.iter().filter(changes_entry);
+        changed.filter_map(|(path, _)| path.parent()).find(|dir| dir.is_dir() && is_refused(dir))
+    }
+
     /// A directory to be removed in which something would remain, such as an ignored file.
     fn unemptied_dir(&self) -> Option<&'a Change> {
         let is_removed =
@@ -322,7 +337,11 @@ fn has_links_or_attributes(path: &Path) -> bool {
 }
 
 fn is_read_only(path: &Path) -> bool {
-    path.is_file() && rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err()
+    path.is_file() && is_refused(path)
+}
+
+fn is_refused(path: &Path) -> bool {
+    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err()
 }
 
 /// Whether the file at `path` is a generated one that the command would overwrite with `entry`.

@@ -240,6 +240,20 @@ impl Watcher<'_> {
         is_unwritable
     }
 
+    /// A directory's mode does not tell whether it is on a read-only mount, and is not compared for
+    /// the parents of another checkout.
+    pub(super) fn track_writability(&mut self, path: &Path) {
+        if self.unrecordable.is_none()
+            && path.is_dir()
+            && let Some(dir) = self.resolve(path, true)
+            && matches!(self.kind(&dir), PathKind::Ordinary | PathKind::Temporary)
+            && !self.is_own_change(&dir)
+            && !self.rules.holds_cache(&dir)
+        {
+            self.add_other_input(Input::writable(&dir, &self.question.dirs));
+        }
+    }
+
     /// Makes inputs of what keeps the command from changing a path.
     fn track_refusal(&mut self, path: &Path) {
         self.track_access(path, Exposure::Metadata);

@@ -81,6 +81,10 @@ impl EventSink for Watcher<'_> {
     }
 
     fn on_access(&mut self, path: &Path, access: Access) {
+        if access == Access::Writability {
+            self.on_access(path, Access::Stat);
+            return self.track_writability(path);
+        }
         self.stat.begin_access();
         self.track_unless_handled(path, access);
         self.stat.end_access();

@@ -87,7 +87,7 @@ impl Watcher<'_> {
             }
             // On anything but a symlink, `readlink` fails and reveals only the file type.
             Access::ReadLink if self.stat.is_symlink(&resolved) => self.track_read(&resolved),
-            Access::ReadLink | Access::Stat | Access::LinkStat => {
+            Access::ReadLink | Access::Stat | Access::LinkStat | Access::Writability => {
                 self.track_access(&resolved, Exposure::Metadata);
             }
         }

@@ -42,6 +42,12 @@ pub(super) enum Syscall {
         flags: ArgIndex,
         path: PathArg,
     },
+    /// Asks for the permissions in `mode`, with the same flags if it has any.
+    AskPermission {
+        mode: ArgIndex,
+        flags: Option<ArgIndex>,
+        path: PathArg,
+    },
     /// Reads extended attributes, with the same flags.
     AttributesAt {
         flags: ArgIndex,
@@ -337,7 +343,7 @@ const LEGACY: &[Row] = &[
     always(libc::SYS_stat, Syscall::Access(Access::Stat, path(0))),
     always(libc::SYS_lstat, Syscall::Access(Access::LinkStat, path(0))),
     always(libc::SYS_open, Syscall::Open { flags: 1, path: path(0) }),
-    always(libc::SYS_access, Syscall::Access(Access::Stat, path(0))),
+    always(libc::SYS_access, Syscall::AskPermission { mode: 1, flags: None, path: path(0) }),
     always(libc::SYS_readlink, Syscall::Access(Access::ReadLink, path(0))),
     always(libc::SYS_getdents, Syscall::AccessFd(Access::List, 0)),
     always(libc::SYS_creat, Syscall::Change(Change::Truncate, path(0))),
@@ -365,8 +371,8 @@ const ACCESSES: &[Row] = &[
     always(libc::SYS_statx, Syscall::StatAt { flags: 2, path: at(0) }),
     always(libc::SYS_openat, Syscall::Open { flags: 2, path: at(0) }),
     always(libc::SYS_openat2, Syscall::Openat2 { how: 2, path: at(0) }),
-    always(libc::SYS_faccessat, Syscall::Access(Access::Stat, at(0))),
-    always(libc::SYS_faccessat2, Syscall::StatAt { flags: 3, path: at(0) }),
+    always(libc::SYS_faccessat, Syscall::AskPermission { mode: 2, flags: None, path: at(0) }),
+    always(libc::SYS_faccessat2, Syscall::AskPermission { mode: 2, flags: Some(3), path: at(0) }),
     always(libc::SYS_readlinkat, Syscall::Access(Access::ReadLink, at(0))),
     always(libc::SYS_getdents64, Syscall::AccessFd(Access::List, 0)),
     always(libc::SYS_execve, Syscall::Execute(path(0))),

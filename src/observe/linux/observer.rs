@@ -10,6 +10,7 @@
 //! arguments, not their values: hence `args[flags]`.
 
 mod descriptors;
+mod effects;
 mod handlers;
 mod network;
 mod raw_path;
@@ -23,6 +24,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use self::effects::{OpenEffect, open_effect, permission_access};
 use self::raw_path::RawPath;
 use super::calls::{self, LAST_KNOWN_SYSCALL, PathArg, Syscall, has_flag, int_arg};
 use super::filter::{Filter, NATIVE_ARCH};
@@ -209,6 +211,10 @@ impl Observer {
                 let how = if no_follow { Access::LinkStat } else { Access::Stat };
                 self.report_access_arg(notification, arg, how, sink);
             }
+            Syscall::AskPermission { mode, flags, path: arg } => {
+                let how = permission_access(args[mode], flags.map_or(0, |it| args[it]));
+                self.report_access_arg(notification, arg, how, sink);
+            }
             Syscall::AttributesAt { flags, path: arg } => {
                 let no_follow = has_flag(args[flags], libc::AT_SYMLINK_NOFOLLOW);
                 let how = if no_follow { Access::LinkAttributes } else { Access::Attributes };
@@ -314,7 +320,7 @@ impl Observer {
         let Some(raw) = self.read_path(notification, arg, sink) else { return };
         match how {
             // Equivalent to `fstat`. The file was reported when it was opened.
-            Access::Stat | Access::LinkStat if raw.bytes.is_empty() => {}
+            Access::Stat | Access::LinkStat | Access::Writability if raw.bytes.is_empty() => {}
             // A trailing `/` or `/.` makes even `lstat` follow a symlink.
             Access::LinkStat | Access::ReadLink if raw.names_directory() => {
                 self.report_access(notification, raw, Access::Stat, sink);
@@ -572,29 +578,5 @@ impl Observer {
         if sys::is_waiting(self.listener(), notification.id) {
             sink.on_untracked(Untracked::Unreadable);
         }
-    }
-}
-
-/// What an `open` call does to its path.
-enum OpenEffect {
-    ReadOnly(Access),
-    Modifies(Change<'static>),
-}
-
-fn open_effect(flags: u64) -> OpenEffect {
-    let has_flag = |flag| has_flag(flags, flag);
-    if has_flag(libc::O_PATH | libc::O_NOFOLLOW) {
-        OpenEffect::ReadOnly(Access::LinkStat)
-    } else if has_flag(libc::O_PATH) || has_flag(libc::O_TMPFILE) || has_flag(libc::O_DIRECTORY) {
-        // No content is read. Listing a directory is a separate call.
-        OpenEffect::ReadOnly(Access::Stat)
-    } else if has_flag(libc::O_CREAT | libc::O_EXCL) {
-        OpenEffect::Modifies(Change::CreateNew)
-    } else if has_flag(libc::O_TRUNC) {
-        OpenEffect::Modifies(Change::Truncate)
-    } else if has_flag(libc::O_CREAT) || has_flag(libc::O_WRONLY) || has_flag(libc::O_RDWR) {
-        OpenEffect::Modifies(Change::Write)
-    } else {
-        OpenEffect::ReadOnly(Access::Read)
     }
 }

@@ -65,6 +65,9 @@ fn stand_in_for(pid: u32, env: &[(OsString, OsString)]) -> Result<PathBuf, NoSta
     if let Some((name, _)) = env.iter().find(|(name, value)| disturbs_loader(name, value)) {
         return Err(NoStandIn::LoaderVariable(name.to_string_lossy().into_owned()));
     }
+    if let Some(name) = crate::observe::repeated_variable(env) {
+        return Err(NoStandIn::RepeatedVariable(name.to_string_lossy().into_owned()));
+    }
     if !shares_surroundings(pid) {
         return Err(NoStandIn::OtherSurroundings);
     }

@@ -21,6 +21,7 @@ from .other_jobs import OtherJobs
 from .outside import Outside
 from .own_work import OwnWork
 from .paths import Paths
+from .permissions import Permissions
 from .processes import Processes
 from .results import GoResults, PytestData, RuffResults
 from .runners import Runners
@@ -40,7 +41,7 @@ from .writers import Writers
 __all__ = [
     "Adopted", "Beside", "Caches", "Directories", "Flags", "Flaky", "Forgiven", "GoResults",
     "Guests", "Hosts", "InnerTools", "Kept", "Moments", "Neighbors", "OtherJobs", "Outside",
-    "OwnWork", "Paths", "Processes", "PytestData", "RuffResults", "Runners", "Scripts", "Searches",
-    "Settings", "Sources", "Strays", "Target", "Times", "Unseen", "Variables", "WarmBuilds", "Ways",
-    "Writers",
+    "OwnWork", "Paths", "Permissions", "Processes", "PytestData", "RuffResults", "Runners",
+    "Scripts", "Searches", "Settings", "Sources", "Strays", "Target", "Times", "Unseen",
+    "Variables", "WarmBuilds", "Ways", "Writers",
 ]

@@ -42,9 +42,7 @@ pub(super) fn value(name: &[u8], dirs: &BaseDirs) -> Vec<u8> {
             let mode = identity::unusual_mode(&path).map_or_default(|it| it.to_le_bytes().to_vec());
             [Writable::at(&path).encoded(), mode].concat()
         }
-        _ if let Some(name) = after(USABLE_CACHE) => {
-            vec![is_usable_cache(&dirs.path(name)).into()]
-        }
+        _ if let Some(name) = after(USABLE_CACHE) => usability_of_cache(&dirs.path(name)),
         _ if let Some(names) = after(OTHER_COPY) => {
             let paths = two_paths(names, dirs);
             vec![paths.is_some_and(|[near, used]| software::is_other_copy(&near, &used)).into()]
@@ -183,10 +181,13 @@ impl Writable {
     }
 }
 
-/// Whether a directory is writable, or else the nearest parent that it would be made in.
-fn is_usable_cache(dir: &Path) -> bool {
-    let nearest = dir.ancestors().find(|it| it.symlink_metadata().is_ok());
-    nearest.map(Writable::at).is_some_and(|it| it.is_dir && !it.is_refused && !it.is_closed)
+/// Whether a directory is writable, or else the nearest parent that it would be made in, and
+/// whether the programs that are built there are kept from running.
+fn usability_of_cache(dir: &Path) -> Vec<u8> {
+    let nearest = dir.ancestors().find(|it| it.symlink_metadata().is_ok()).unwrap_or(dir);
+    let Writable { is_dir, is_refused, is_closed } = Writable::at(nearest);
+    let is_writable = is_dir && !is_refused && !is_closed;
+    vec![is_writable.into(), confinement::is_mounted_without_exec(nearest).into()]
 }
 
 /// The [`width`] of stdout and stderr.

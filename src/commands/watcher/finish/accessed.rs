@@ -5,6 +5,7 @@
 //! [`Unrecordable`].
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -24,6 +25,14 @@ const FOR_OTHERS: u32 = 0o077;
 impl Watcher<'_> {
     /// The inputs for the paths that the command accessed.
     pub(super) fn accessed_inputs(&self) -> Result<Inputs, Unrecordable> {
+        // Such a path would be taken for one that the command has removed.
+        let is_hidden = |path: &&PathBuf| {
+            self.rules.is_restored(path)
+                && path.symlink_metadata().is_err_and(|it| it.kind() == ErrorKind::PermissionDenied)
+        };
+        if let Some(path) = self.changed.keys().chain(&self.changed_below).find(is_hidden) {
+            return Err(Unrecordable::UnrestorableChange(path.clone()));
+        }
         let mut inputs = Inputs::new();
         for (path, accessed) in &self.accessed {
             if !self.is_own_change(path) && self.differs(path, accessed) {
