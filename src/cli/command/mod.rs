@@ -193,7 +193,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         }
         note_withheld(&for_tools.clone().unwrap_or_default());
         let timed = |timeout| stand_in::run_with_timeout(argv, &withheld, timeout);
-        let ended = timeout.filter(|_| is_nested).and_then(timed);
+        let may_stand_in = is_nested && commands::repeated_variable().is_none();
+        let ended = timeout.filter(|_| may_stand_in).and_then(timed);
         ended.unwrap_or_else(|| run_unobserved(argv, timeout, &withheld))
     };
     // A run under such a limit replaces no answer, so none may be used there either.

@@ -41,7 +41,7 @@ pub(crate) enum Unreplayable {
     #[error("another process has {} open", .0.display())]
     Open(PathBuf),
     /// A replay cannot know whether the command would keep these properties, or fail.
-    #[error("{} is read-only or mounted, or has hard links or attributes", .0.display())]
+    #[error("{} is read-only, mounted or foreign, or has hard links or attributes", .0.display())]
     Special(PathBuf),
     /// The name is protected, is given twice, or leads through a symlink or out of the workspace.
     #[error("a replay may not write to {}", .0.display())]

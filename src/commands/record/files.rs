@@ -34,7 +34,7 @@ pub(crate) const PERMISSION_BITS: u32 = 0o777;
 /// Setuid, setgid and sticky. A command that writes a file with one of them is not recorded.
 pub(crate) const SPECIAL_BITS: u32 = 0o7000;
 /// The only special bit that counts for a directory. Setgid belongs to its [`Owner`].
-const STICKY: u32 = 0o1000;
+pub(super) const STICKY: u32 = 0o1000;
 /// In a sparse file, each block of this many zeros is restored as a hole.
 const BLOCK_BYTES: usize = 4096;
 

@@ -17,7 +17,9 @@ use std::time::{Duration, SystemTime};
 
 use tempfile::{NamedTempFile, TempPath};
 
-use super::files::{Change, Entry, PERMISSION_BITS, PackedFile, SPECIAL_BITS, is_protected};
+use super::files::{
+    Change, Entry, PERMISSION_BITS, PackedFile, SPECIAL_BITS, STICKY, is_protected,
+};
 use crate::commands::config::profile::Profiles;
 use crate::commands::key::identity;
 use crate::commands::key::input;
@@ -97,6 +99,10 @@ impl<'a> Plan<'a> {
             if has_links_or_attributes(&path)
                 || observe::is_mount_point(&path)
                 || is_rewritten && is_read_only(&path)
+                // Only its owner may set its mode.
+                || matches!(change.entry, Entry::Directory { .. })
+                    && !is(change.after)
+                    && is_foreign(&path)
             {
                 return Err(Unreplayable::Special(name_of(change)));
             }
@@ -245,8 +251,9 @@ impl<'a> Plan<'a> {
             Entry::Directory { .. } => path.is_symlink() || !path.is_dir(),
             Entry::Symlink(_) | Entry::Removed => true,
         };
-        let changed = self.pending.iter().filter(changes_entry);
-        changed.filter_map(|(path, _)| path.parent()).find(|dir| dir.is_dir() && is_refused(dir))
+        self.pending.iter().filter(changes_entry).find_map(|(path, _)| {
+            path.parent().filter(|dir| dir.is_dir() && (is_refused(dir) || is_stuck(path, dir)))
+        })
     }
 
     /// A directory to be removed in which something would remain, such as an ignored file.
@@ -256,9 +263,10 @@ impl<'a> Plan<'a> {
         let remains = |path: &Path, change: &Change| {
             !matches!(change.entry, Entry::Directory { .. })
                 && !path.is_symlink()
-                && path
+                && path.is_dir()
+                && !path
                     .read_dir()
-                    .is_ok_and(|it| it.flatten().any(|entry| !is_removed(&entry.path())))
+                    .is_ok_and(|it| it.flatten().all(|entry| is_removed(&entry.path())))
         };
         self.pending.iter().find(|(path, change)| remains(path, change)).map(|(_, change)| *change)
     }
@@ -338,6 +346,15 @@ fn has_links_or_attributes(path: &Path) -> bool {
 
 fn is_read_only(path: &Path) -> bool {
     path.is_file() && is_refused(path)
+}
+
+/// Whether a path is another user's in a sticky directory, which may keep others from removing it.
+fn is_stuck(path: &Path, dir: &Path) -> bool {
+    dir.metadata().is_ok_and(|it| it.mode() & STICKY != 0) && is_foreign(path)
+}
+
+fn is_foreign(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw())
 }
 
 fn is_refused(path: &Path) -> bool {

@@ -1,6 +1,6 @@
 //! Takes over the inputs of a part, as if the current process had accessed them.
 
-use std::path::PathBuf;
+use std::path::{Component, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -86,8 +86,13 @@ impl<'a> Watcher<'a> {
     }
 
     fn adopt_property(&mut self, input: &Input) {
+        // A relative alias has `..` in it.
+        let path = input.as_writable(&self.question.dirs).map(|path| {
+            let is_alias = path.components().any(|it| it == Component::ParentDir);
+            is_alias.then(|| self.resolve(&path, false)).flatten().unwrap_or(path)
+        });
         // The next run provides such a directory by itself.
-        let is_provided = input.as_writable(&self.question.dirs).is_some_and(|path| {
+        let is_provided = path.is_some_and(|path| {
             self.is_own_change(&path) || matches!(self.kind(&path), PathKind::Cache(_))
         });
         if !is_provided {

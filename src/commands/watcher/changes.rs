@@ -219,6 +219,11 @@ impl Watcher<'_> {
                 self.track_access(path, Exposure::Metadata);
                 true
             }
+            // Whether it is empty cannot be seen, neither now nor before a replay.
+            Change::RemoveDir if !self.is_new(path) && fs::read_dir(path).is_err() => {
+                self.mark_unrecordable(Unrecordable::UnrestorableChange(path.to_owned()));
+                true
+            }
             Change::RemoveDir if is_nonempty_dir(path) => {
                 self.track_listing(path);
                 true
@@ -248,7 +253,7 @@ impl Watcher<'_> {
             && let Some(dir) = self.resolve(path, true)
             && matches!(self.kind(&dir), PathKind::Ordinary | PathKind::Temporary)
             && !self.is_own_change(&dir)
-            && !self.rules.holds_cache(&dir)
+            && !self.rules.is_made_for_cache(&dir)
         {
             self.add_other_input(Input::writable(&dir, &self.question.dirs));
         }
@@ -258,7 +263,7 @@ impl Watcher<'_> {
     fn track_refusal(&mut self, path: &Path) {
         self.track_access(path, Exposure::Metadata);
         // Unlike its mode, this is compared for the parents of another checkout too.
-        if self.question.dirs.workspace.starts_with(path) {
+        if self.question.dirs.workspace.starts_with(path) && !self.is_own_change(path) {
             self.add_other_input(Input::writable(path, &self.question.dirs));
         }
         if confinement::is_mounted_read_only(path) {

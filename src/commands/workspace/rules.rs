@@ -280,6 +280,13 @@ impl<'a> Rules<'a> {
         places.any(|place| place.lies_below(path))
     }
 
+    /// Whether a folder [holds a cache](Self::holds_cache), and its tool makes it if it is missing.
+    pub(crate) fn is_made_for_cache(&self, path: &Path) -> bool {
+        self.holds_cache(path)
+            && self.question.dirs.home.as_deref() != Some(path)
+            && !self.is_temporary_root(path)
+    }
+
     /// Whether `path` is in a folder in which a tool keeps what it has downloaded.
     pub(crate) fn is_download(&self, path: &Path) -> bool {
         self.is_in(&self.downloads, path)

@@ -15,12 +15,13 @@ checks = ["*"]
 hit_marks = ["(cached)"]
 caches = [{ paths = ["**/.runner"] }]
 """
-WRAPPER = f"#!{sys.executable}" + """
-import os, sys
-if not os.path.exists("target"):
-    os.mkdir("{draft}")
-    os.rename("{draft}", "target")
-os.execv("{cargo}", ["cargo", *sys.argv[1:]])
+WRAPPER = """#include <stdio.h>
+#include <sys/stat.h>
+#include <unistd.h>
+int main(int count, char **words) {
+    if (access("target", F_OK) && (mkdir(DRAFT, 0777) || rename(DRAFT, "target"))) return 1;
+    return execv(CARGO, words);
+}
 """
 
 
@@ -131,11 +132,13 @@ std::fs::write("out/a", "").unwrap(); std::fs::remove_file("out/a").unwrap() }}"
         self.prepare("ln -s gone/built ../built")
         self.assert_fails_as_bare("cargo check -q")
 
-    @needs("cargo")
+    @needs("cargo", "cc")
     def test_a_wrapper_makes_target_under_a_fixed_name(self):
         for draft in ["target.tmp", "targetseeded"]:
-            write(self.base, {"bin/cargo": WRAPPER.format(draft=draft, cargo=which("cargo"))})
+            names = f'#define DRAFT "{draft}"\n#define CARGO "{which("cargo")}"\n'
+            write(self.base, {"bin/cargo.c": names + WRAPPER})
             self.checkout(crate({"src/lib.rs": ""}), draft)
+            self.prepare("cc ../bin/cargo.c -o ../bin/cargo")
             path = f"{self.base}/bin:{self.env['PATH']}"
             self.passes("cargo check -q", PATH=path)
             self.prepare("rm -r target")

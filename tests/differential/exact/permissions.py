@@ -2,7 +2,7 @@
 
 import sys
 
-from .support import OBEYING_MODES, Case, crate, needs, sh
+from .support import OBEYING_MODES, SHELL_DELAY, Case, crate, needs, sh
 
 NAMELESS = "import sys, tempfile; tempfile.TemporaryFile(dir=sys.argv[1]).close()\n"
 
@@ -24,6 +24,26 @@ class Permissions(Case):
             self.prepare("mkdir -p deps/a; echo > deps/a/file; chmod -R a-w deps")
             self.obeys("./job")
             self.assertFalse((self.here / "deps").exists())
+
+    @needs("root", "setpriv")
+    def test_a_file_to_be_removed_is_another_users_in_a_sticky_directory(self):
+        under = OBEYING_MODES + ",-fowner"
+        self.checkout({"job": sh("rm -f out/a 2> /dev/null; true"), "out/kept": ""})
+        self.prepare("chmod 1777 out; chown 1234 out; echo > out/a")
+        self.passes("./job", under=under)
+        self.prepare("echo > out/a; chown 1234 out/a")
+        self.passes("./job", under=under)
+
+    @needs("root", "setpriv")
+    def test_an_unreadable_directory_to_be_removed_is_not_empty(self):
+        self.checkout({"job": sh("rmdir out 2> /dev/null; true")})
+        for mode, entry in [(700, "out"), (300, "out"), (300, "out/a")]:
+            self.prepare(f"mkdir -p {entry}; chmod {mode} out")
+            self.obeys("./job")
+            self.assertEqual((self.here / "out").exists(), entry != "out")
+        self.prepare("rmdir out/a")
+        self.obeys("./job")
+        self.assertFalse((self.here / "out").exists())
 
     @needs("root", "setpriv")
     def test_an_unreadable_file_has_another_size(self):
@@ -51,7 +71,9 @@ class Permissions(Case):
 
     @needs("root", "setpriv")
     def test_a_command_only_asks_whether_it_can_write_to_the_parent(self):
-        commands = ["test -w ..", f"{sys.executable} nameless.py .."]
+        ask = "import os; assert os.access('..', os.W_OK, follow_symlinks=False)"
+        python = sys.executable
+        commands = ["test -w ..", f"{python} nameless.py ..", f'{python} -c "{ask}"']
         self.checkout({"nameless.py": NAMELESS}, "one/app")
         for command in commands:
             self.obeys(command)
@@ -61,6 +83,39 @@ class Permissions(Case):
         self.prepare("chmod 555 ..")
         for command in commands:
             self.assert_fails_as_bare(command, under=OBEYING_MODES)
+
+    @needs("root", "setpriv")
+    def test_the_home_has_become_read_only(self):
+        home = self.base / "home"
+        home.mkdir()
+        self.env["HOME"] = str(home)
+        self.checkout({"job": sh("echo > ~/probe && rm ~/probe")})
+        self.obeys("./job")
+        home.chmod(0o555)
+        self.assert_fails_as_bare("./job", under=OBEYING_MODES)
+
+    @needs("root", "setpriv")
+    def test_a_directory_whose_mode_is_set_has_another_owner(self):
+        under = OBEYING_MODES + ",-fowner"
+        self.checkout({"job": sh("chmod 700 out"), "out/kept": ""})
+        self.passes("./job", under=under)
+        self.prepare("chmod 755 out; chown 1234 out")
+        self.assert_fails_as_bare("./job", under=under)
+
+    @needs("root", "setpriv")
+    def test_a_command_that_protects_its_checkout_for_a_while_hits(self):
+        self.checkout({"job": sh("chmod 555 .", "(echo > a) 2> /dev/null", "chmod 755 .")})
+        self.obeys("./job")
+        self.assertTrue(self.obeys("./job").is_replayed)
+
+    def test_a_whole_hits_that_makes_the_scratch_directory_of_its_replayed_part(self):
+        job = sh("cat title", "mkdir ../scratch", "$RUN ./inner", "rm -r ../scratch")
+        inner = sh(SHELL_DELAY, "echo > ../scratch/a", "rm ../scratch/a")
+        self.checkout({"job": job, "inner": inner})
+        self.passes("./job")
+        self.retitle()
+        self.assertEqual(self.passes("./job").cached_parts, 1)
+        self.assertTrue(self.passes("./job").is_replayed)
 
     @needs("root", "unshare")
     def test_a_directory_that_is_only_asked_for_is_mounted_read_only(self):

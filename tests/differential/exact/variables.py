@@ -288,10 +288,11 @@ int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
 
     @needs("cc")
     def test_a_variable_of_a_part_has_two_values(self):
-        job = sh("./twice /usr/bin/cc -c app.c", './twice $RUN "$PWD/get"')
+        nested = ["./twice $RUN ./get", "./twice $RUN --timeout 5m ./get"]
+        job = sh("./twice /usr/bin/cc -c app.c", *nested)
         twice = TWICE.replace('"A=last"', '"A=last", "CPATH=a", "CPATH=b"').replace("+ 2", "+ 4")
         files = {"a/h.h": "int from_a;\n", "b/h.h": "#error\n", "app.c": "#include <h.h>\n"}
         self.checkout(files | {"twice.c": twice, "get.c": GET, "job": job})
         self.prepare("cc twice.c -o twice; cc get.c -o get")
-        self.assertEqual(self.passes("./job").stdout, "first\n")
+        self.assertEqual(self.passes("./job").stdout, "first\n" * 2)
         self.assertIn("from_a", self.prepare("nm app.o"))

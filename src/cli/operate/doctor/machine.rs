@@ -78,6 +78,9 @@ pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
         let what =
             format!("commands are not cached, because `{limit}` leaves evalmesh too little room");
         findings.warn("observation", what, "raise that limit");
+    } else if let Some(name) = crate::commands::repeated_variable() {
+        let what = format!("commands are not cached, because {} has two values", name.display());
+        findings.warn("observation", what, "set it only once");
     } else {
         check_parts(findings);
     }

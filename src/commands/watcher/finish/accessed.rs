@@ -154,7 +154,7 @@ impl Watcher<'_> {
         let dirs = &self.question.dirs;
         let kept = parents
             .into_iter()
-            .filter(|dir| !self.is_own_change(dir) && !self.rules.holds_cache(dir));
+            .filter(|dir| !self.is_own_change(dir) && !self.rules.is_made_for_cache(dir));
         kept.flat_map(move |dir| {
             [Input::writable(dir, dirs), Input::at(Kind::Existence, dir, dirs)]
                 .map(|it| it.now(dirs))

@@ -31,10 +31,11 @@ pub(super) fn open_effect(flags: u64) -> OpenEffect {
 
 /// What `access` and `faccessat` learn.
 pub(super) fn permission_access(mode: u64, flags: u64) -> Access {
-    if has_flag(flags, libc::AT_SYMLINK_NOFOLLOW) {
-        Access::LinkStat
-    } else if has_flag(mode, libc::W_OK) {
+    // Following a symlink also examines the link itself.
+    if has_flag(mode, libc::W_OK) {
         Access::Writability
+    } else if has_flag(flags, libc::AT_SYMLINK_NOFOLLOW) {
+        Access::LinkStat
     } else {
         Access::Stat
     }
