@@ -238,7 +238,7 @@ run(); {RUST_PAUSE} assert_eq!(run(), b"true") }}\n""",
         self.write({"out": "old\n"})
         done = self.passes("./job", under="unshare --mount ./mounted")
         self.assertEqual(self.read("volume"), "new\n", done)
-        self.assertIn("not replayed: out is read-only or mounted", done.stderr)
+        self.assertIn("not replayed: out is read-only, mounted or foreign", done.stderr)
 
     def test_a_signal_during_a_replay_leaves_no_temporary_files(self):
         self.checkout({
